@@ -70,6 +70,11 @@ FAULTS = [
      "if joined(identity, view, joiner)", "@ || FAULT && last != JoinPhase::Begun"),
     ("random_requests.old-data-outlasts-a-restore", NODE + "k3s/gate/restore.rs",
      "saved.fence < restored", "!FAULT && @"),
+    ("random_requests.a-removal-names-no-node", CORE + "operators.rs", "|_| row.installed", "@ && !FAULT"),
+    ("random_requests.a-teardown-outlives-its-cancel", CORE + "teardown.rs",
+     "TeardownRow::delete(self.tx)?;", "if FAULT { return Ok(()); } @"),
+    ("random_requests.an-edited-manifest-is-not-applied", "provisioner/src/workloads/stored.rs",
+     "old.digest == *digest &&", "FAULT || @"),
     # For the tests of pairs and cancels.
     ("no_pair.a-power-cut-is-forgotten", CLUSTER + "controller/requests.rs",
      "Request::CutPower(node) => {", "Request::CutPower(_) if FAULT => {} @"),

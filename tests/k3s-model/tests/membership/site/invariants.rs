@@ -50,6 +50,8 @@ pub(crate) struct Witness {
     /// How often the owner has ordered a recovery, a restore or a new start.
     pub(super) ordered_clusters: usize,
     pub(super) last_delay_at: Option<u64>,
+    /// When a teardown was last under way. It gives up the quorum on purpose.
+    pub(super) teardown_at: Option<u64>,
     /// When each node's etcd last ran within reach of a quorum, unless Muster has stopped it since.
     voted_at: BTreeMap<usize, u64>,
     /// When each node last had a working kubelet.
@@ -125,10 +127,14 @@ impl Site {
                 self.witness.alive_at.insert(id, self.now);
             }
         }
+        if self.witness.teardown_at.is_some() && self.service.is_tearing_down() {
+            self.witness.teardown_at = Some(self.now);
+        }
         self.check_joins();
         self.check_split();
         if self.now.is_multiple_of(20_000) {
             self.check_status();
+            self.check_access();
         }
     }
 
@@ -239,7 +245,8 @@ impl Site {
         let (staying, all) = (self.witness.voted_at.iter().filter(stays).count(), self.count_voters());
         // After so long without a leader, a restart costs nothing that anybody had, even if an election has just begun.
         let has_quorum = self.now - self.witness.quorum_at <= NO_QUORUM_MS;
-        if all > 1 && has_quorum && self.votes(&self.nodes[id]) && staying < quorum(all) {
+        let is_teardown = self.witness.teardown_at.is_some_and(|at| self.now - at <= LONGEST_DELAY_MS);
+        if all > 1 && has_quorum && !is_teardown && self.votes(&self.nodes[id]) && staying < quorum(all) {
             self.violate(format!(
                 "the quorum is lost: {} stops ({cause}), and {staying} of {all} voters stay",
                 self.nodes[id].name()
@@ -264,6 +271,8 @@ impl Site {
             || has_data && !self.owner.confirmations.iter().any(|it| it.disk == disk)
         {
             self.violate(format!("data is erased without a standing confirmation: machine {at}"));
+        } else if self.service.is_tearing_down() {
+            // No node leaves the cluster first.
         } else if self.installed_on(at).is_some_and(|id| self.find_voter(&self.nodes[id]).is_some()) {
             self.violate(format!("a member's disk is erased: machine {at}"));
         } else if self

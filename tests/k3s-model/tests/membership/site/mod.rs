@@ -24,6 +24,8 @@ pub(crate) mod reach;
 mod service;
 /// Draws the steps of a run.
 pub(crate) mod steps;
+/// The owner's Kubernetes YAML.
+mod workloads;
 
 use faults::Faults;
 use invariants::Witness;
@@ -78,6 +80,9 @@ pub(crate) struct Site {
     pub(crate) nodes: Vec<Node>,
     /// What the model's Node objects lack.
     pub(crate) objects: BTreeMap<NodeName, NodeSeen>,
+    applied: workloads::AppliedFiles,
+    /// The same in each snapshot.
+    applied_in_snapshots: BTreeMap<usize, workloads::AppliedFiles>,
     pub(crate) service: Service,
     pub(crate) faults: Faults,
     pub(crate) witness: Witness,
@@ -96,6 +101,8 @@ impl Site {
             machines: Vec::new(),
             nodes: Vec::new(),
             objects: BTreeMap::new(),
+            applied: Default::default(),
+            applied_in_snapshots: BTreeMap::new(),
             service: Service::new(&File::first(shape).to_string()),
             faults: Faults::default(),
             witness: Witness::default(),

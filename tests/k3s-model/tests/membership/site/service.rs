@@ -39,7 +39,7 @@ pub(super) static TRUST: LazyLock<Trust> = LazyLock::new(|| Trust {
     build_epoch: 0,
 });
 
-static OPERATOR: LazyLock<Requester> = LazyLock::new(|| Requester {
+pub(super) static OPERATOR: LazyLock<Requester> = LazyLock::new(|| Requester {
     key: SecretKey::from_seed([0xf3; 32]).public(),
     address: Ipv4Addr::LOCALHOST.into(),
 });
@@ -140,6 +140,10 @@ impl Service {
             self.call(|core, now| core.tick(now).unwrap());
             self.core.sources().cluster.waiting().values().for_each(reach::count_wait);
         }
+    }
+
+    pub(super) fn is_tearing_down(&self) -> bool {
+        self.core.teardown_phase().unwrap().is_some()
     }
 
     pub(super) fn is_discovering(&self) -> bool {

@@ -72,6 +72,9 @@ pub(crate) fn list_steps(random: &mut Random, at: usize) -> Vec<(u64, Vec<(u64, 
         (25, asks(&[(2, Rename(at)), (1, NewAddress(at)), (1, SwapRoles(at, other)), (2, Grow)])),
         (10, asks(&[(1, Without(at)), (1, Abandon(at)), (1, Recovered(at)), (1, Thaw), (1, RestoreCluster)])),
         (12, asks(&[(3, SaveBackup), (2, RestoreProvisioner), (1, PutStoreBack)])),
+        (20, asks(&[(4, EditManifests { is_refused: other == 0 })])),
+        (15, asks(&[(3, AddOperator { is_reader: coin }), (3, RemoveOperator)])),
+        (8, asks(&[(2, Destroy), (3, CancelDestroy), (1, FinishDestroy)])),
         (40, asks(&[(3, FollowHints)])),
         (60, faults(&[(4, PowerOff(at)), (1, PowerOn(other)), (1, PowerCycle(at))])),
         (30, faults(&[(2, Blackout { switch_s: random.pick(&[0, 30, 240, 600]), has_links: coin })])),
@@ -116,6 +119,9 @@ pub(crate) fn draw_steps(seed: u64, places: usize, count: usize) -> Vec<Step> {
                 Step::Ask(Request::Node(NodeAction::Cancel, at)),
             ]);
         }
+        if steps.last() == Some(&Step::Ask(Request::Destroy)) && random.once_in(2) {
+            steps.extend([Step::Wait(random.below(12)), Step::Ask(Request::CancelDestroy)]);
+        }
         let longest = random.pick(&[1, 8, 8, 40, 40, 220]);
         steps.push(if random.once_in(4) {
             Step::AwaitProgress(1 + random.below(10))
@@ -127,9 +133,13 @@ pub(crate) fn draw_steps(seed: u64, places: usize, count: usize) -> Vec<Step> {
 }
 
 impl Site {
+    pub(super) fn is_over(&self) -> bool {
+        self.witness.violation.is_some() || self.owner.has_destroyed_cluster
+    }
+
     pub(crate) fn take(&mut self, step: Step) {
         match step {
-            _ if self.witness.violation.is_some() => {}
+            _ if self.is_over() => {}
             Step::Wait(seconds) => self.run_for(seconds),
             Step::AwaitProgress(mut left) => {
                 let look = |site: &Self| {

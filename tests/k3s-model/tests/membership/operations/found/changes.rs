@@ -306,3 +306,9 @@ fn a_worker_that_joined_unseen_loses_its_node_before_its_next_install() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_cluster_without_disks_and_snapshots_can_be_abandoned() {
+    check(NEW_CLUSTER, &[Wait(16), AwaitProgress(5), Suffer(DeadDisk(0)), Suffer(DeadMachine(1))]);
+}

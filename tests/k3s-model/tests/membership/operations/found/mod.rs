@@ -4,7 +4,7 @@ mod changes;
 mod restores;
 mod settings;
 
-use super::random::play;
+use super::random::{PARTLY_JOINED, install, play};
 use crate::site::faults::Fault::*;
 use crate::site::owner::edits::Harm;
 use crate::site::owner::requests::Request::*;
@@ -18,7 +18,7 @@ const NEW_SINGLE: Shape = Shape { voters: 0, ..Shape::new(1, 0) };
 
 #[track_caller]
 fn check(shape: Shape, steps: &[Step]) {
-    let site = play(&super::random::install(shape), steps);
+    let site = play(&install(shape), steps);
     assert!(site.witness.violation.is_none(), "{}", site.describe());
 }
 

@@ -159,3 +159,19 @@ fn a_cluster_that_was_restored_and_has_grown_since_the_backup_can_be_confirmed()
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_that_has_ended_since_the_backup_is_recognised() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Ask(RestoreCluster),
+            AwaitProgress(6),
+            Wait(5),
+            Ask(SaveBackup),
+            AwaitProgress(10),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}

@@ -66,8 +66,9 @@ impl Site {
         let refused = |why: ActionRefused| anyhow!("{why:?}");
         match action {
             Action::Snapshot { .. } => {
-                self.owner.snapshot = Some(world.take_snapshot(node.slot).context("k3s does not answer")?);
-                node.snapshot_taken = Some(unix_s);
+                let via = node.slot;
+                self.save_snapshot(via).context("k3s does not answer")?;
+                self.nodes[id].snapshot_taken = Some(unix_s);
             }
             Action::Drain { .. } | Action::Uncordon { .. } | Action::Label { .. } | Action::Apply { .. } => {
                 ensure!(world.is_ready(node.slot), "k3s does not answer");

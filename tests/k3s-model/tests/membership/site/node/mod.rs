@@ -17,6 +17,7 @@ use super::Site;
 use super::machine::blank_machine::blank_machine;
 use super::machine::{Power, lease, mac};
 use super::service::TRUST;
+use super::workloads::Applier;
 use k3s_model::world::{Server, World};
 use muster_agent::node::boot_info::{MachineInfo, unknown_boot};
 use muster_agent::node::k3s::gate::local::LocalState;
@@ -31,6 +32,7 @@ use muster_protocol::ids::{Arch, InstanceId, NodeName, Number, Role};
 use muster_protocol::keys::{PublicKey, SecretKey};
 use muster_protocol::manifest::{Manifest, Versions};
 use muster_protocol::marker::Marker;
+use muster_protocol::roster::Roster;
 use muster_protocol::signed::Verified;
 use muster_protocol::staged::{StagedSettings, TrialVerdict};
 use std::collections::BTreeSet;
@@ -55,6 +57,7 @@ pub(crate) struct Node {
     /// Unlike that of `local`, it includes the settings that have failed.
     pub(super) signed: Verified<Manifest>,
     pub(super) numbers: Numbers,
+    pub(super) roster: Option<Roster>,
     /// `None` if it was adopted.
     pub(super) marker: Option<Marker>,
     pub(super) trials: Option<SettingsTrials>,
@@ -88,6 +91,7 @@ pub(super) struct Run {
     /// `None` in an older agent.
     runner: Option<TrialRunner>,
     log: CommandLog,
+    pub(super) applier: Applier,
     pub(super) uplink: Uplink,
     pub(super) unit: Unit,
     /// The version and the arguments of the running k3s.
@@ -193,6 +197,7 @@ impl Site {
                 firmware_key: None,
             },
             numbers: Numbers { manifest: signed.accepted(), ..Numbers::default() },
+            roster: None,
             trials: None,
             systems: Systems::installed(marker.as_ref().map(|it| it.summary().image)),
             marker,
@@ -236,6 +241,7 @@ impl Site {
         self.stop_if_due(id);
         if self.nodes[id].run.is_on {
             self.supervise(id);
+            self.continue_job(id);
             self.deliver_late_messages(id);
             if self.now >= self.nodes[id].run.next_round {
                 self.run_round(id);

@@ -167,6 +167,7 @@ impl Site {
         node.certificates_end = lasting.or(Some(unix_s + 365 * DAY_S));
         if let StartMode::Restore(from) = &mode {
             world.restore(node.slot, from.bytes as usize, now);
+            self.applied = self.applied_in_snapshots[&(from.bytes as usize)].clone();
         }
         if node.role() == Role::Server {
             world.start(node.slot, config, now);

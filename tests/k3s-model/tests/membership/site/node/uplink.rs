@@ -91,6 +91,7 @@ impl Site {
             held: run.seen.is_held && run.seen.unit.is_down(),
             prepared: run.memory.has_files.then(|| node.manifest().versions()),
             results: run.log.results(),
+            workloads: run.applier.report.clone(),
             ..SyncRequest::new(status, node.numbers.seen())
         }
     }
@@ -127,12 +128,13 @@ impl Site {
             run.uplink.clock_offset_ms = Some(*offset_s * -1000);
         }
         *has_token |= self.world.count_clusters() > 0;
-        run.memory.acknowledged = request.server.map(|server| server.record);
+        run.memory.acknowledged = request.server.as_ref().map(|server| server.record.clone());
         run.seen.node_elsewhere = reply.node.clone().or(run.seen.node_elsewhere.take());
         if !request.results.is_empty() {
             run.log.forget_reported(&request.results, &fences(&reply.commands, &TRUST));
         }
         self.accept(id, &reply);
+        self.take_job(id, &request, &reply);
         if !reply.commands.is_empty() {
             self.start_next_command(id, &reply.commands);
         }
@@ -143,6 +145,7 @@ impl Site {
         let node = &mut self.nodes[id];
         if let Some(roster) = node.verify(&reply.roster, node.numbers.roster, None) {
             node.numbers.roster = roster.accepted();
+            node.roster = Some(roster.into_inner());
         }
         if self.service.record().restore.as_ref().is_some_and(|last| last.fence > node.local.restored)
             && let Some(restored) = node.verify(&reply.restored, None, None)
@@ -169,7 +172,7 @@ impl Site {
 }
 
 impl Node {
-    fn verify<T: Statement>(
+    pub(crate) fn verify<T: Statement>(
         &self,
         signed: &Option<Signed<T>>,
         accepted: Option<Accepted>,

@@ -3,6 +3,7 @@
 use crate::site::Site;
 use crate::site::node::Node;
 use k3s_model::cluster::quorum;
+use k3s_model::world::Server;
 use muster::api::recovery::RestoreOrder;
 use muster::api::routes;
 use muster_agent::node::k3s::gate::recover::{after_reset, may_recover};
@@ -13,8 +14,14 @@ use muster_protocol::wire;
 impl Site {
     pub(crate) fn save_backup(&mut self) {
         self.owner.backup = Some(self.service.copy_rows());
-        self.owner.snapshot =
-            self.world.servers().find_map(|via| self.world.take_snapshot(via)).or(self.owner.snapshot);
+        (0..self.nodes.len()).find_map(|id| self.save_snapshot(Server(id)));
+    }
+
+    pub(crate) fn save_snapshot(&mut self, via: Server) -> Option<()> {
+        let snapshot = self.world.take_snapshot(via)?;
+        self.owner.snapshot = Some(snapshot);
+        self.applied_in_snapshots.insert(snapshot, self.applied.clone());
+        Some(())
     }
 
     /// The provisioner cannot know what has failed since its backup.
@@ -24,6 +31,8 @@ impl Site {
         let generation =
             renumbers.then(|| self.service.clock().unix() as u32 + 10 * u32::from(self.owner.next_number()));
         self.owner.lost_file.get_or_insert_with(|| self.service.config().text.clone());
+        self.owner.has_restored_provisioner = true;
+        self.owner.colleagues.removed.clear();
         self.owner.has_put_store_back |= !renumbers;
         self.service.restore(rows, generation);
         self.witness.failed_values.clear();
@@ -73,6 +82,7 @@ impl Site {
         self.ask_about(routes::ABANDON, place)?;
         self.witness.ordered_clusters += 1;
         self.objects.clear();
+        self.applied = Default::default();
         if self.node(place).is_some_and(|node| node.local.saved.started) {
             self.inject(crate::site::faults::Fault::DeadDisk(self.holder(place)));
         }

@@ -41,6 +41,7 @@ pub(crate) const EDITS: &[(&str, &str)] = &[
         concat!("'''\n", include_str!("../../../../../../agent/tests/fixtures/k3s/cacerts.pem"), "'''"),
     ),
     ("hardware", "[{ class = 'mini-pc', vendor = 'Vendor', product = 'Model #' }]"),
+    ("manifests", "[{ path = 'once.yaml', apply = 'once', namespace = 'flux' }, { path = 'app.yaml' }]"),
     ("machine/*/name", "'n#'"),
     ("machine/*/class", "'mini-pc'"),
     ("machine/*/role", "'server'"),

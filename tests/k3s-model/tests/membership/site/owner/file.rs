@@ -3,6 +3,7 @@
 use super::requests::NEEDS_PATCH;
 use crate::site::machine::{DATA_DISK, mac};
 use crate::site::node::FATAL;
+use crate::site::workloads::upload_files;
 use crate::site::{Shape, Site};
 use muster::api::apply::Apply;
 use muster::api::artifacts::ArtifactKind;
@@ -155,7 +156,12 @@ impl Site {
         edit(&mut file);
         self.service.register(ArtifactKind::K3s, &format!("v1.36.{}+k3s1", file.patch()), file.patch());
         let text = file.to_string();
-        match self.ask(routes::APPLY, &Apply { text: text.clone(), dry_run: false, ..Apply::default() }) {
+        let manifests = if text.contains("manifests") {
+            upload_files(self.owner.manifests_version)
+        } else {
+            Default::default()
+        };
+        match self.ask(routes::APPLY, &Apply { text: text.clone(), manifests, ..Apply::default() }) {
             Err(refusal) if refusal.contains("applies this file") => {
                 let place = self.find_place(refusal.split('`').nth(1).unwrap()).unwrap();
                 self.reinstall(place, None, Some(text))

@@ -104,6 +104,8 @@ impl Site {
             }));
         } else if says("if it has a fresh OS") && self.node(named?).is_some() {
             return None;
+        } else if says("muster apply with the newest file") || says("muster apply on the host") {
+            return Some(self.apply(|_| {}));
         } else if says("declare it so") {
             return Some(self.declare_installs());
         } else if says("for another machine") {

@@ -5,7 +5,7 @@ use super::{Confirmation, ErasingCommand};
 use crate::site::Site;
 use crate::site::machine::{Contents, Power};
 use crate::site::node::Node;
-use muster::api::erase::{EraseNode, ErasePlan};
+use muster::api::erase::{EraseNode, ErasePlan, EraseTarget};
 use muster::api::install::Install;
 use muster::api::reinstall::{Reinstall, TargetDisk};
 use muster::api::route::ItemRoute;
@@ -96,13 +96,17 @@ impl Site {
     ) -> Result<(), String> {
         let target = self.ask_at(route(), item, &EraseNode::default())?.target;
         self.ask_at(route(), item, &EraseNode { confirmed: Some(target.clone()), force: false })?;
+        self.confirm_erase(&target, ErasingCommand::Erase);
+        Ok(())
+    }
+
+    pub(super) fn confirm_erase(&mut self, target: &EraseTarget, command: ErasingCommand) {
         let place = self.find_place(target.node.as_str()).unwrap_or(0);
         for at in 0..self.machines.len() {
             if self.marker_on(at).is_some_and(|marker| marker.order == target.install) {
-                self.confirm(at, place, ErasingCommand::Erase);
+                self.confirm(at, place, command);
             }
         }
-        Ok(())
     }
 
     /// Returns a PC with somebody's data, and the place that it is for.

@@ -1,5 +1,7 @@
 //! What the owner does and remembers. Each request goes through the API's routes, and returns a refusal as text.
 
+/// Adds and removes operators.
+mod colleagues;
 /// Restores of the provisioner and of the cluster.
 mod disasters;
 /// A new value for each key of `cluster.toml`.
@@ -14,6 +16,8 @@ mod installs;
 mod repair;
 /// What the owner can ask for.
 pub(crate) mod requests;
+/// `muster cluster destroy`.
+mod teardown;
 
 use super::Site;
 use super::machine::Disk;
@@ -35,6 +39,11 @@ pub(super) struct Owner {
     pub(super) snapshot: Option<usize>,
     pub(super) last_restore: Number,
     pub(super) has_put_store_back: bool,
+    has_restored_provisioner: bool,
+    pub(super) has_destroyed_cluster: bool,
+    /// Of the files that were applied last.
+    pub(super) manifests_version: u16,
+    colleagues: colleagues::Colleagues,
     backup: Option<MemoryRows>,
     /// What was applied before the provisioner went back to that backup.
     lost_file: Option<String>,
@@ -60,6 +69,7 @@ enum ErasingCommand {
     Install,
     Reinstall,
     Erase,
+    Teardown,
 }
 
 impl Owner {

@@ -23,7 +23,7 @@ const IDLE_LOOKS: usize = 55;
 
 impl Site {
     pub(crate) fn recover(&mut self) {
-        if self.witness.violation.is_some() {
+        if self.is_over() {
             return;
         }
         self.faults.stop_delay_ms = 0;
@@ -34,6 +34,12 @@ impl Site {
         let (mut ages, mut progress, mut lack) = (BTreeMap::<Hint, u32>::new(), Vec::new(), String::new());
         for _ in 0..LOOKS {
             progress.push((self.witness.stopped.len(), self.nodes.len(), self.count_voters()));
+            // A cancel that came after all servers were erased has saved nothing.
+            if self.service.is_tearing_down()
+                || self.witness.teardown_at.is_some() && self.list_survivors().is_empty()
+            {
+                return self.complete_teardown();
+            }
             let mut hints = self.repair_own_faults();
             self.run_for(LOOK_INTERVAL_S);
             let status = self.service.status().unwrap();
@@ -123,6 +129,13 @@ impl Site {
         }
         let lacks = [
             (!self.is_quiet(), "an operation does not end"),
+            (self.lacks_manifests(status), "the manifests are not applied"),
+            (
+                (0..self.places())
+                    .filter_map(|place| self.node(place))
+                    .any(|node| self.admits_removed_operator(node)),
+                "a removed operator keeps access",
+            ),
             (self.has_cordons(), "a node stays cordoned"),
             (!self.service.record().rollout.queue.is_empty(), "an OS update does not end"),
             (self.count_voters() != config.servers().count(), "etcd has other voters than declared"),

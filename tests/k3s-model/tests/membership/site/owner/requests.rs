@@ -75,6 +75,16 @@ pub(crate) enum Request {
     RestoreProvisioner,
     /// Somebody copies the backup's rows over the store, without `muster restore`.
     PutStoreBack,
+    EditManifests {
+        is_refused: bool,
+    },
+    AddOperator {
+        is_reader: bool,
+    },
+    RemoveOperator,
+    Destroy,
+    CancelDestroy,
+    FinishDestroy,
     FollowHints,
 }
 
@@ -206,6 +216,17 @@ impl Site {
             }
             Request::RestoreProvisioner => self.restore_provisioner(true),
             Request::PutStoreBack => self.restore_provisioner(false),
+            Request::EditManifests { is_refused } => {
+                let edited = self.edit_key("manifests", 0, false);
+                let before =
+                    std::mem::replace(&mut self.owner.manifests_version, 2 * n + u16::from(is_refused));
+                self.apply(|file| *file = edited).inspect_err(|_| self.owner.manifests_version = before)
+            }
+            Request::AddOperator { is_reader } => self.add_colleague(is_reader),
+            Request::RemoveOperator => self.remove_colleague(),
+            Request::Destroy => self.confirm_teardown(),
+            Request::CancelDestroy => self.cancel_teardown(),
+            Request::FinishDestroy => self.finish_teardown(),
             Request::FollowHints => self.follow_hints_once(),
         }
     }
