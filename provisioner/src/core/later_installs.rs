@@ -5,6 +5,7 @@
 use super::Core;
 use super::transaction::Transaction;
 use crate::cluster::controller::Event;
+use crate::cluster::phases::Work;
 use crate::cluster::record::Cluster;
 use crate::cluster::versions::may_follow;
 use crate::config::identity::IdentityChange;
@@ -18,6 +19,7 @@ use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_ke
 use crate::store::{Read, StoreError, events, generation};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::staged::is_working;
 use muster_protocol::status::Status;
 use muster_protocol::sync::SyncRequest;
 
@@ -104,6 +106,26 @@ impl Core {
 }
 
 impl Transaction<'_> {
+    /// Ends a reinstall or removal from the backup if its node still runs, because the operator may have cancelled it since.
+    pub(super) fn end_restored_change(
+        &mut self,
+        name: &NodeName,
+        request: &SyncRequest,
+    ) -> Result<(), StoreError> {
+        let Some(change) = self.cluster.record().change_of(name) else { return Ok(()) };
+        let is_in_use =
+            !request.held && request.installed < Some(change.fence) && is_working(&request.status.evidence);
+        if is_in_use
+            && matches!(change.work, Work::Replace { .. } | Work::Remove { .. })
+            && change.fence.generation < generation(self.tx)?
+        {
+            let what = "its reinstall or removal was in the backup, and has ended; repeat the command if you still want it";
+            events::note(self.tx, self.now.unix_ms, name.as_str(), what, None)?;
+            self.handle(Event::ChangeObsolete(name))?;
+        }
+        Ok(())
+    }
+
     /// Saves the k3s of a node that was upgraded after the backup. With a manifest for another version, it would keep its
     /// options, even those that stop it.
     pub(super) fn follow_later_upgrade(

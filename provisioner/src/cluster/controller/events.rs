@@ -61,7 +61,7 @@ pub enum Event<'a> {
     NewIdentity { change: &'a IdentityChange, fence: Number },
     /// A new configuration comes into force. Upgrades with `force` evict also pods that no controller starts again.
     Configured { new: &'a Config, force: bool },
-    /// This node already has the versions or the identity that the configuration declares.
+    /// This node already has the versions or the identity that the configuration declares, or its change is from a backup.
     ChangeObsolete(&'a NodeName),
     /// This node has rolled back an OS update. Its change may have ended before, for the repair of another server.
     UpdateFailed { node: &'a NodeName, system: SystemId },

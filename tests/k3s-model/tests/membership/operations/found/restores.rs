@@ -175,3 +175,12 @@ fn a_restore_that_has_ended_since_the_backup_is_recognised() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_does_not_resume_a_reinstall_that_was_cancelled_after_the_backup() {
+    check(
+        Shape::new(1, 1),
+        &[Ask(Reinstall(1)), Ask(SaveBackup), Ask(Node(Cancel, 1)), Wait(60), Ask(RestoreProvisioner)],
+    );
+}
