@@ -81,7 +81,9 @@ pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Re
         return Err(Refusal::NotHealthy(name.clone()));
     };
     // The store is from a backup that is older than a restore, and further servers have joined since.
-    let is_later = !etcd_ids(record, view).used.contains(&identity.cluster_id)
+    let agreeing = view.declared.iter().filter_map(|it| view.fresh(&it.name)?.report.own.as_ref()?.identity);
+    let is_later = agreeing.filter(|it| *it == identity).count() > members.len() / 2
+        && !etcd_ids(record, view).used.contains(&identity.cluster_id)
         && matches!(record.cluster, Cluster::Up { identity: known } if known.ca == identity.ca);
     if members.iter().any(|member| member.id != member_id) && !is_later {
         return Err(Refusal::NotAlone(name.clone()));

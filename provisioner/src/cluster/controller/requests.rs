@@ -135,8 +135,11 @@ impl Controller {
         let mut unsaved = Unsaved::after(self, moment);
         match *request {
             Request::Replace { node, installed, .. } if self.waits_for_install(node) => {
-                let is_worker = moment.config.servers().all(|server| server.name != *node);
-                unsaved.install_again(node, installed, is_worker);
+                let is_listed =
+                    self.servers.values().any(|it| it.report.nodes.iter().any(|seen| seen.name == *node));
+                let may_have_joined = moment.config.servers().all(|server| server.name != *node)
+                    && (is_listed || self.is_reinstalled(node) || self.helper(moment).is_err());
+                unsaved.install_again(node, installed, may_have_joined);
             }
             Request::Replace { node, force, .. } => {
                 let change = Change { force, ..unsaved.change(node, Work::replace(false)) };
@@ -305,7 +308,7 @@ impl Unsaved {
     }
 
     /// A worker joins without asking, so its new install may have a Node with pods.
-    fn install_again(&mut self, node: &NodeName, installed: Option<Number>, is_worker: bool) {
+    fn install_again(&mut self, node: &NodeName, installed: Option<Number>, may_have_joined: bool) {
         let mut record = self.next.record.clone();
         for change in record.changes_mut().filter(|change| change.node == *node) {
             let by_itself = matches!(change.work, Work::Replace { by_itself: true, .. });
@@ -315,7 +318,7 @@ impl Unsaved {
                 change.fence = self.number();
                 // That was for the content which the install has replaced.
                 change.confirmed_disk = None;
-                if is_worker {
+                if may_have_joined {
                     change.goes_on(Work::replace(by_itself));
                 }
             }
