@@ -107,7 +107,9 @@ pub(crate) fn for_restored(trust: &Trust, server: &str) -> anyhow::Result<(PathB
 /// Deletes the credential of a destroyed cluster. The trust file goes last, because it shows whose files these are.
 pub(crate) fn delete(cluster: &str) -> anyhow::Result<()> {
     let folder = folder(cluster)?;
-    for name in ["roster", LAST, "server", "ui.html", "serve.log", "operator.key", "trust"] {
+    for name in
+        ["roster", LAST, "server", "ui.html", "serve.log", "upgrade-unfinished", "operator.key", "trust"]
+    {
         remove(&folder.join(name)).with_context(|| format!("cannot clear `{}`", folder.display()))?;
     }
     let _has_other_files = std::fs::remove_dir(folder);

@@ -29,6 +29,7 @@ const OTHER_CREDENTIALS: &str = "\
 They may still hold:
   - a kubeconfig. k3s cannot revoke it, so it works for up to a year; only a new cluster ends it sooner
   - an SSH key. Delete it from [ssh] in cluster.toml and run muster apply; also check adopted machines and this host
+  - access to the agent of a node that was removed without --erase, if it is switched on
   - the files of operators that they have added (muster operator list)
   - what they could read: Kubernetes' Secrets, registry passwords and the webhook's URL";
 

@@ -81,6 +81,7 @@ fn killed_at_each_step_it_creates_one_cluster_and_installs_nothing_twice() {
 
     let mut config = Config::read(&muster.config_file()).unwrap();
     assert_eq!(config.declared().len(), 4);
+    assert_eq!(fs::read_to_string(muster.config_file()).unwrap().matches("traefik.yaml").count(), 1);
     assert_eq!(config.get("k3s", "fast_failover"), Some(&false.into()));
     for n in 1..=4 {
         let (entry, is_server) = (config.machine(&name(n)), n <= 3);

@@ -55,7 +55,9 @@ impl Site {
                 continue;
             };
             let name = self.name(place);
+            // A removed install gets no roster. The command says so in general.
             if self.service.row(&name).key() == Some(node.key.fingerprint())
+                && self.service.row(&name).installed
                 && self.ask(routes::OPERATORS, &()).is_ok_and(|list| !list.unaware_nodes.contains(&name))
             {
                 self.violate(format!("a node that admits a removed operator is not named: {name}"));
