@@ -167,7 +167,8 @@ impl<'a> SettingsRollout<'a> {
             // An agent that runs no trials may have ignored them.
             let has_verdict =
                 report.and_then(|it| it.evidence.settings.as_ref()).is_some_and(|it| it.trial.is_some());
-            if has_passed && has_verdict {
+            // A node that was broken before passes without working, which proves nothing.
+            if has_passed && has_verdict && report.is_some_and(|it| is_working(&it.evidence)) {
                 // The values that failed together with a wrong one have now worked without it.
                 edit_failures(tx, |all| {
                     all.retain(|it| it.change().find_in(&current, Some(&trial.previous)).is_empty())
