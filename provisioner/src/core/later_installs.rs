@@ -19,7 +19,6 @@ use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_ke
 use crate::store::{Read, StoreError, events, generation};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::{NodeName, Role};
-use muster_protocol::staged::is_working;
 use muster_protocol::status::Status;
 use muster_protocol::sync::SyncRequest;
 
@@ -113,8 +112,7 @@ impl Transaction<'_> {
         request: &SyncRequest,
     ) -> Result<(), StoreError> {
         let Some(change) = self.cluster.record().change_of(name) else { return Ok(()) };
-        let is_in_use =
-            !request.held && request.installed < Some(change.fence) && is_working(&request.status.evidence);
+        let is_in_use = !request.held && request.installed < Some(change.fence);
         if is_in_use
             && matches!(change.work, Work::Replace { .. } | Work::Remove { .. })
             && change.fence.generation < generation(self.tx)?

@@ -184,3 +184,13 @@ fn a_restore_does_not_resume_a_reinstall_that_was_cancelled_after_the_backup() {
         &[Ask(Reinstall(1)), Ask(SaveBackup), Ask(Node(Cancel, 1)), Wait(60), Ask(RestoreProvisioner)],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_spares_such_a_node_even_if_it_is_not_ready() {
+    let cancelled = [Ask(Reinstall(1)), Ask(SaveBackup), Ask(Node(Cancel, 1))];
+    check(
+        Shape::new(1, 1),
+        &[&cancelled[..], &[Suffer(HangKubelet(1)), Wait(60), Ask(RestoreProvisioner)]].concat(),
+    );
+}
