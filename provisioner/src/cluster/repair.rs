@@ -85,7 +85,7 @@ pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Re
     let is_later = agreeing.filter(|it| *it == identity).count() > members.len() / 2
         && !etcd_ids(record, view).used.contains(&identity.cluster_id)
         && matches!(record.cluster, Cluster::Up { identity: known } if known.ca == identity.ca);
-    if members.iter().any(|member| member.id != member_id) && !is_later {
+    if members.iter().all(|member| member.id != member_id) || members.len() > 1 && !is_later {
         return Err(Refusal::NotAlone(name.clone()));
     }
     let is_listed = |server: &&DeclaredServer| {

@@ -69,6 +69,7 @@ fn a_recovery_is_refused_if_the_old_cluster_may_still_run() {
     assert_eq!(refused(|scene| scene.latest(1).at_ms -= 6_000), not_healthy);
     let both = |scene: &mut Scene| scene.own(1).members = Ok(vec![member(1), member(2)]);
     assert_eq!(refused(both), Refusal::NotAlone(name(1)));
+    assert_eq!(refused(|scene| scene.own(1).members = Ok(Vec::new())), Refusal::NotAlone(name(1)));
     let old = |scene: &mut Scene| scene.latest(2).at_ms = NOW_MS;
     assert_eq!(refused(old), Refusal::OldQuorum("mini-pc-2".into()));
     let seen = |scene: &mut Scene| scene.report(1).outside = vec![outside(3, IDENTITY.ca, &[member(3)])];
