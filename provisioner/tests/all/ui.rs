@@ -28,6 +28,8 @@ use tokio::runtime::Runtime;
 
 const WORKER: &str = "[[machine]]\nname = \"two\"\nclass = \"mini-pc\"\nrole = \"worker\"\n\
     mac = [\"02:00:00:00:00:02\"]\ninstall = \"auto\"\n";
+/// Continues the section `[k3s]`.
+const VIP: &str = "registration = \"vip:10.77.0.10\"\nmove_vip = true\n";
 const MARKUP: &str = "<img src=x onerror=\"document.title='run'\"><b>bold</b>&amp;";
 /// The worker's row. Each machine has a second one for its details.
 const TWO: &str = "#machines tbody:nth-of-type(2)";
@@ -51,7 +53,7 @@ impl Site {
     fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let runtime = runtime.unwrap();
-        let served = runtime.block_on(Served::with(&format!("{ONE}{WORKER}")));
+        let served = runtime.block_on(Served::with(&format!("{VIP}{ONE}{WORKER}")));
         let home = Home::of_operator(&served);
         let ui = start_ui(&home, home.local.muster(&["ui", "--server", &served.at.to_string()]));
         let printed = || std::fs::read_to_string(home.path("address")).unwrap();
@@ -212,6 +214,10 @@ fn the_page_follows_a_machine_that_boots_fails_and_is_replaced() {
     one.leads();
     two.syncs(State::Ready, None);
     browser.shows("#etcd", "one-1a2b3c4d\tleader");
+    browser.shows("#cluster", "virtual IP 10.77.0.10 on no server");
+    one.status.evidence.holds_vip = true;
+    one.leads();
+    browser.shows("#cluster", "virtual IP 10.77.0.10 on one");
 
     // It fails, and every text of it has markup.
     two.status.reasons = vec![format!("{MARKUP} (hint: {MARKUP})")];

@@ -10,6 +10,7 @@ use crate::cli::operations::read_status::Watcher;
 use crate::cli::options::Common;
 use crate::cli::terminal::exit::Failure;
 use crate::cli::terminal::print;
+use crate::status::cluster_conditions::find_vip_holders;
 use crate::store::founding::random;
 use crate::store::keys::replace_private;
 use anyhow::Context;
@@ -94,7 +95,10 @@ fn answer_questions(common: &Common, asked: &mpsc::Receiver<oneshot::Sender<Byte
     let mut watcher = Watcher::default();
     while let Ok(first) = asked.recv() {
         let answer = match watcher.read_for_display(common) {
-            Ok(status) => json!({ "now_unix_ms": now_unix_ms(), "status": status }),
+            Ok(status) => {
+                let vip_holders = find_vip_holders(&status);
+                json!({ "now_unix_ms": now_unix_ms(), "status": status, "vip_holders": vip_holders })
+            }
             Err(failure) => {
                 let (error, hints) = hint::with_causes(failure.into_error().as_ref());
                 json!({ "error": error, "hints": hints })

@@ -262,7 +262,8 @@ export function render(answer) {
   for (const { state } of status.machines) counts.set(state, (counts.get(state) ?? 0) + 1);
   const ready = `${counts.get("ready")} of ${status.machines.length - (counts.get("removed") ?? 0)} ready`;
   const backup = cluster.backup?.made_unix_ms && `last backup ${ago(now, cluster.backup.made_unix_ms)}`;
-  const about = ["Muster", cluster.state === "none" && "cluster not created yet", cluster.k3s && `k3s ${cluster.k3s}`, backup];
+  const vip = cluster.vip && `virtual IP ${cluster.vip} on ${answer.vip_holders.join(" and ") || "no server"}`;
+  const about = ["Muster", cluster.state === "none" && "cluster not created yet", cluster.k3s && `k3s ${cluster.k3s}`, vip, backup];
   document.title = `${ready} · ${cluster.name} · Muster`;
   show("cluster", el("h1", cluster.name), el("p.dim", about.filter(Boolean).join(" · ")));
   show("summary", [...counts].map(([state, count]) =>
