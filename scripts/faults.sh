@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the fault tests of docs/testing.md.
+# Runs the fault tests of tests/lab/README.md.
 #
 #   faults.sh OPTIONS...    `lab faults` with these: `scripts/faults.sh --only power-cut --seed 7`
 # shellcheck source=scripts/lib.sh

@@ -1,7 +1,7 @@
 //! Behaves like k3s on machines where the real one cannot run. It runs real etcd, and joins, answers and fails as k3s
 //! does. In the full mode it also runs upstream Kubernetes. In the light mode it has a small API server and no pods.
 //!
-//! `--version` and the Node objects say that it is a stand-in. docs/testing.md lists the differences. Everything runs
+//! `--version` and the Node objects say that it is a stand-in. Its README lists the differences. Everything runs
 //! in one thread.
 #![forbid(unsafe_code)]
 

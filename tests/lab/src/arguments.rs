@@ -111,7 +111,7 @@ pub struct ClusterRun {
 pub struct Faults {
     #[command(flatten)]
     pub inputs: Inputs,
-    /// Only these tests; each one after `secrets` in docs/testing.md runs alone
+    /// Only these tests; each one after `secrets` in tests/lab/README.md runs alone
     #[arg(long, value_name = "TEST,..", value_delimiter = ',', value_parser = fault_test())]
     pub only: Vec<FaultTest>,
     /// Keep the disks and the provisioner's state

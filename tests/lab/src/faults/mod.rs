@@ -1,5 +1,5 @@
 //! `lab faults`: one machine with real firmware, the real provisioner and the real boot image goes through faults, and joins a
-//! cluster of machines in containers. docs/testing.md lists the tests.
+//! cluster of machines in containers. tests/lab/README.md lists the tests.
 
 // what all tests use
 /// Reads the marker and the partitions on a machine's disk.
