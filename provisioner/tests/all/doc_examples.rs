@@ -14,15 +14,22 @@ const SSH_KEY: (&str, &str) = (
     "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIFDYWOCYXsx/YEGKrwzFq1h/QsJXCohAlanozKzQ9lRc",
 );
 
+/// The name and text of each page in `docs/` and in the repository's root.
+pub(crate) fn read_pages() -> Vec<(String, String)> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let files = [root.join("docs"), root].into_iter().flat_map(|directory| directory.read_dir().unwrap());
+    files
+        .map(Result::unwrap)
+        .filter(|file| file.path().extension().is_some_and(|ending| ending == "md"))
+        .map(|file| (file.file_name().into_string().unwrap(), std::fs::read_to_string(file.path()).unwrap()))
+        .collect()
+}
+
 #[test]
 fn every_example_is_accepted_and_its_mac_addresses_get_a_warning() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let docs = root.join("docs").read_dir().unwrap().map(|entry| entry.unwrap().path());
-    let pages = docs.chain(["README.md", "ARCHITECTURE.md"].map(|name| root.join(name)));
     let mut count = 0;
-    for page in pages.filter(|page| page.extension().is_some_and(|ending| ending == "md")) {
-        let name = page.file_name().unwrap().to_str().unwrap();
-        for rest in std::fs::read_to_string(&page).unwrap().split("```toml").skip(1) {
+    for (name, page) in read_pages() {
+        for rest in page.split("```toml").skip(1) {
             let example = rest.split_once("```").unwrap().0.replace(SSH_KEY.0, SSH_KEY.1);
             let table: Table = example.parse().unwrap_or_else(|error| panic!("{name}: {error}"));
             let macs = mac_addresses(&table);

@@ -17,6 +17,7 @@ mod cli_serve;
 mod cli_status;
 mod cli_upgrade;
 mod cli_usb;
+mod doc_commands;
 mod doc_examples;
 mod doctor;
 mod fetch;
