@@ -24,10 +24,11 @@ IMPLIED_PROGRAMS = {"namespaces": "ip", "loop": "ip"}
 REASON = re.compile(r"slow|(?:slow; )?needs (?P<needs>[\w.+-]+(?:, [\w.+-]+)*)")
 # Most tests wait for sockets and timers, so there are more threads than processors.
 THREADS = 8
-BINARY_TIMEOUT_SECONDS = 1200
+BINARY_TIMEOUT = ["timeout", "--foreground", "--verbose", "--signal=KILL", "20m"]
 PROGRESS_SECONDS = 20
 NEXTEST_REPORT = Path("target/nextest/default/junit.xml")
 PANIC_LINES = 8
+CPU_TIME = str(Path(__file__).resolve().with_name("cpu-time.sh"))
 
 
 @dataclass(frozen=True)
@@ -103,22 +104,22 @@ def list_tests(binary: Binary) -> list[Test]:
 
 
 def wait_with_progress(process: subprocess.Popen[bytes], name: str) -> bool:
-    for waited in range(PROGRESS_SECONDS, BINARY_TIMEOUT_SECONDS + 1, PROGRESS_SECONDS):
+    waited = 0
+    while True:
         try:
             return process.wait(PROGRESS_SECONDS) == 0
         except subprocess.TimeoutExpired:
+            waited += PROGRESS_SECONDS
             print(f"{waited:5} s  ... {name} is running", flush=True)
-    print(f"{name} has not finished after {BINARY_TIMEOUT_SECONDS} s", flush=True)
-    process.kill()
-    return False
 
 
-def run_with_harness(selected: dict[Binary, list[str]], is_verbose: bool) -> bool:
-    """Runs one test program after another. Unless `is_verbose`, it shows their output only if they fail."""
+def run_with_harness(selected: dict[Binary, list[str]], tier: str) -> bool:
+    """Runs one test program after another. Quick tests show their output only if they fail."""
+    is_verbose = tier == "cluster"
     failed = []
     options = ["--test-threads=1", "--nocapture"] if is_verbose else [f"--test-threads={THREADS}"]
     for binary, names in selected.items():
-        command = [binary.path, "--quiet", "--include-ignored", *options, "--exact", *names]
+        command = [CPU_TIME, tier, binary.id, *BINARY_TIMEOUT, binary.path, "--quiet", "--include-ignored", *options, "--exact", *names]
         started = time.monotonic()
         with tempfile.TemporaryFile("w+", errors="replace") as log:
             output = None if is_verbose else log
@@ -138,7 +139,8 @@ def run_with_nextest(selected: dict[Binary, list[str]]) -> bool:
     """nextest gives each test a process, and limits how many clusters run at once: see .config/nextest.toml."""
     filters = [f"--filterset=binary_id(={binary.id}) & test(={name})" for binary, names in selected.items() for name in names]
     NEXTEST_REPORT.unlink(missing_ok=True)
-    if not filters or subprocess.call(["cargo", "nextest", "run", "--workspace", "--locked", "--run-ignored=only", *filters]) == 0:
+    runner = f"--config=target.'cfg(unix)'.runner={json.dumps([CPU_TIME, 'slow', '--nextest'])}"
+    if not filters or subprocess.call(["cargo", "nextest", "run", "--workspace", "--locked", "--run-ignored=only", runner, *filters]) == 0:
         return True
     if NEXTEST_REPORT.exists():
         print(summarise_failures(NEXTEST_REPORT.read_text()), file=sys.stderr)
@@ -178,7 +180,7 @@ def main() -> None:
     if arguments.tier == "slow":
         passed = run_with_nextest(selected)
     else:
-        passed = run_with_harness(selected, is_verbose=arguments.tier == "cluster")
+        passed = run_with_harness(selected, arguments.tier)
     if not passed:
         sys.exit(1)
     with arguments.results.open("a") as results:

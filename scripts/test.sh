@@ -6,6 +6,8 @@
 #   test.sh fmt lint lib                                    `make check`
 #   test.sh unit                                            all Rust tests: quick, cluster and slow
 #   test.sh                                                 the first two lines
+#
+# target/cpu-times.tsv gets the CPU time of each slow test, and of each other test program or job.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
 cd "$repo"
@@ -28,6 +30,8 @@ declare -A tier_needs=([deny]=apt [bare]=apt [ops]=machines [firmware]=firmware 
 # Why this host does not meet a need.
 declare -A unmet=()
 results=target/test-results
+export MUSTER_CPU_TIMES=$repo/target/cpu-times.tsv
+timed=scripts/cpu-time.sh
 tiers=()
 
 main() {
@@ -41,6 +45,7 @@ main() {
     check_host
     mkdir -p target
     : >$results
+    : >"$MUSTER_CPU_TIMES"
     export PATH=$build_cache/test-tools/bin:$PATH MUSTER_LAB_ARCHITECTURES=x86_64
     prepare
     for name in "${tiers[@]}"; do
@@ -88,15 +93,15 @@ prepare() {
     MUSTER_SCREEN=8 MUSTER_SINCE=$(date +%s) beside prepare prepare_beside 8>&2
 }
 prepare_beside() {
-    scripts/setup.sh compile "${later[@]}"
-    if meets machines && { runs cluster || runs slow; }; then scripts/machine-parts.sh "${versions[@]}"; fi
+    $timed build packages scripts/setup.sh compile "${later[@]}"
+    if meets machines && { runs cluster || runs slow; }; then $timed build images scripts/machine-parts.sh "${versions[@]}"; fi
 }
 prepared() { [[ ! -v background[prepare] ]] || awaited prepare; }
 
 compiled=
 compile_tests() {
     [ -z "$compiled" ] || return 0
-    logged target/compile.log scripts/compile.sh tests
+    logged target/compile.log $timed build tests scripts/compile.sh tests
     prepared
     if meets kubectl; then PATH=$(dirname "$(scripts/kubectl.sh)"):$PATH; fi
     # Tests have time limits. Their writes would wait for everything that the build has written.
@@ -136,32 +141,32 @@ tier_cluster() {
     run_rust_tests cluster
 }
 
-tier_fmt() { as_builder cargo fmt --all --check; }
+tier_fmt() { $timed fmt rustfmt "${builder[@]}" cargo fmt --all --check; }
 
 tier_lint() {
-    logged target/lint.log scripts/lint.sh
-    logged target/clippy.log "${builder[@]}" cargo clippy --workspace --all-targets --locked -- -D warnings
+    logged target/lint.log $timed lint scripts scripts/lint.sh
+    logged target/clippy.log $timed lint clippy "${builder[@]}" cargo clippy --workspace --all-targets --locked -- -D warnings
 }
 
 tier_lib() {
-    as_builder cargo test --workspace --lib --locked --no-run
-    as_builder cargo test --workspace --lib --locked --quiet
+    $timed build lib "${builder[@]}" cargo test --workspace --lib --locked --no-run
+    $timed lib all "${builder[@]}" cargo test --workspace --lib --locked --quiet
 }
 
 tier_deny() {
     prepared
-    as_builder cargo deny --locked --log-level error check bans licenses sources
+    $timed deny all "${builder[@]}" cargo deny --locked --log-level error check bans licenses sources
 }
 
 tier_bare() {
     prepared
-    logged target/bare.log scripts/bare.sh
+    logged target/bare.log $timed bare protocol scripts/bare.sh
 }
 
 tier_ops() {
     prepared
     # The static agent and the boot image use the processor time that these tests leave.
-    if runs firmware; then beside lab-parts scripts/parts.sh; fi
+    if runs firmware; then beside lab-parts $timed build lab scripts/parts.sh; fi
     beside ops tests/ops/run.sh
     joined ops
     if runs firmware; then awaited lab-parts; fi
@@ -176,20 +181,29 @@ tier_slow() {
         export MUSTER_CONTAINERD
     fi
     # The fault tests mostly wait for one emulated processor. Their cluster adds to those of .config/nextest.toml.
-    if runs firmware; then beside firmware scripts/faults.sh; fi
+    if runs firmware; then beside firmware $timed firmware faults scripts/faults.sh; fi
     run_rust_tests slow
 }
 
 tier_firmware() {
     prepared
-    [[ -v background[firmware] ]] || beside firmware scripts/faults.sh
+    [[ -v background[firmware] ]] || beside firmware $timed firmware faults scripts/faults.sh
     joined firmware
 }
 
-tier_demo() { scripts/demo.sh; }
+tier_demo() { $timed demo all scripts/demo.sh; }
+
+print_cpu_times() {
+    printf '\n%7s %7s  %s\n' "CPU s" "wall s" "the most expensive; ${MUSTER_CPU_TIMES#"$repo/"} has all"
+    sort -rn "$MUSTER_CPU_TIMES" | awk -F '\t' 'NR <= 15 { printf "%7.0f %7d  %s: %s\n", $1, $2, $3, $4 }'
+    printf '\n%7s  %s\n' "CPU s" tier
+    awk -F '\t' '{ sum[$3] += $1; sum["total"] += $1 } END { for (tier in sum) printf "%7.0f  %s\n", sum[tier], tier }' \
+        "$MUSTER_CPU_TIMES" | sort -n
+}
 
 summarise() {
     prepared
+    print_cpu_times
     echo
     awk '{ count[$1] += $2 }
         END { if (count["passed"]) printf "tests: %d passed, 0 failed, %d skipped\n", count["passed"], count["left-out"] }' $results

@@ -15,7 +15,7 @@ logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
 running=()
 for folder in "${folders[@]}"; do
-    python3 -m unittest discover --start-directory "$folder" --pattern 'test_*.py' >"$logs/$folder" 2>&1 &
+    ../../scripts/cpu-time.sh ops "$folder" python3 -m unittest discover --start-directory "$folder" --pattern 'test_*.py' >"$logs/$folder" 2>&1 &
     running+=($!)
 done
 failed=()

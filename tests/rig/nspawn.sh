@@ -10,7 +10,8 @@ set -e
 name=$(ip netns identify $$)
 [ -n "$name" ] # never in the computer's own network
 mount -t cgroup2 cgroup2 /sys/fs/cgroup
-group=/sys/fs/cgroup/$name
+# scripts/cpu-time.sh names the control group in which it counts.
+group=/sys/fs/cgroup${MUSTER_CGROUP:-}/$name
 
 if [ "$1" = --clean ]; then
     [ -d "$group" ] || exit 0

@@ -31,6 +31,7 @@ class Tiers(Checkout):
             done = self.run_quick(TESTS, CI=ci)
             self.assertEqual(done.returncode, code, done.stderr)
             self.assertIn("tests: 2 passed, 0 failed, 3 skipped", done.stdout)
+            self.assertRegex(done.stdout, r"\d+ +\d+  quick: small")
             for line in ["(isolated): no namespaces here", "(exotic): `no-such-program` is not installed", "demo: no machines here"]:
                 self.assertIn(line, done.stdout)
 
