@@ -7,7 +7,6 @@ use crate::programs::{built, etcd, kata_shim};
 use crate::provisioner::Provisioner;
 use muster_protocol::ids::Digest;
 use netns::{Netns, must};
-use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use serde_json::json;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -106,7 +105,7 @@ fn pack_kata(dir: &Path) -> PathBuf {
             fs::copy(shim, dir.join("opt/kata").join(KATA_SHIM)).unwrap();
         }
         must(Command::new("tar").arg("-cf").arg(&tar).arg("opt").current_dir(dir));
-        fs::write(&archive, compress_to_vec(&*fs::read(tar).unwrap(), CompressionLevel::Fastest)).unwrap();
+        fs::write(&archive, zstd::bulk::compress(&fs::read(tar).unwrap(), 1).unwrap()).unwrap();
     }
     archive
 }

@@ -21,8 +21,7 @@ pub fn small_root() -> Vec<u8> {
 pub fn small_parts(dist: &Path) {
     let (release, arch) = (kernel(), arch());
     let node = dist.join(format!("node-{arch}"));
-    let packed =
-        ruzstd::encoding::compress_to_vec(&*small_root(), ruzstd::encoding::CompressionLevel::Fastest);
+    let packed = zstd::bulk::compress(&small_root(), 1).unwrap();
     put(&node.join("root.erofs.zst"), &packed);
     let manifest = format!(r#"{{"arch": "{arch}", "kernel_release": "{release}", "version": "lab"}}"#);
     put(&node.join("manifest.json"), manifest.as_bytes());
