@@ -29,12 +29,14 @@ real_containerd >/dev/null
 for commit in 1d96fe6c d9ec3ee4 de19932f; do images/lab/old-release.sh "$commit" >/dev/null; done
 scripts/compile.sh tests
 cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 \
-    a_replacement_goes_on_after_any_fault a_reinstall_is_accepted_at_the_first_try switching_the_timers operators:: teardown:: \
+    three_servers_are_replaced a_reinstall_is_accepted_at_the_first_try switching_the_timers operators:: teardown:: \
     os_update:: cluster::at_once cluster::one_by_one cluster::vip cluster::power disaster_recovery:: kubernetes:: following_the_hints \
     up::defaults up::slow_operator up::later_runs up::own_cni up::scripted up::rtx_host up::sparks gpu_update:: up::gpu_drivers network_files:: new_router::
 say "with the etcd and containerd that k3s ships: changes of etcd's members, a Kata pod, and a random run with a new seed"
-MUSTER_ROWS=grow scripts/k3s-versions.sh cluster::joins a_server_is_replaced_running cluster::recover cluster::vip \
+MUSTER_ROWS=grow scripts/k3s-versions.sh cluster::joins cluster::copies cluster::recover cluster::vip \
     following_the_hints_grows kata_shim cluster::random
+MUSTER_ROWS=replace scripts/k3s-versions.sh three_servers_are_replaced
+MUSTER_ROWS=database scripts/k3s-versions.sh one_server_pulls
 say "ten demos in a row"
 for run in {1..10}; do logged "$repo/target/demo-$run.log" scripts/demo.sh; done
 say "all fault tests of the lab, and a cluster with a pulled cable that must fail"

@@ -325,9 +325,14 @@ impl<H: Host> Provisioner<H> {
 
     /// The cluster's events, oldest first.
     pub fn events(&self) -> Vec<String> {
+        self.events_since(0)
+    }
+
+    pub fn events_since(&self, unix_ms: u64) -> Vec<String> {
         let status = self.json(&["cluster", "status", "-o", "json"]);
         let events = status["events"].as_array().unwrap();
-        events.iter().map(|event| event["what"].as_str().unwrap().to_owned()).collect()
+        let newer = events.iter().filter(|event| event["at_unix_ms"].as_u64().unwrap() >= unix_ms);
+        newer.map(|event| event["what"].as_str().unwrap().to_owned()).collect()
     }
 
     /// The server that holds the lock on etcd's membership.

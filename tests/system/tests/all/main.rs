@@ -45,6 +45,8 @@ mod operators;
 mod os_update;
 /// The Debian package.
 mod package;
+/// Selects the rows of a scenario.
+mod rows;
 /// `muster cluster destroy`, and the next cluster.
 mod teardown;
 /// `muster up` on a terminal.

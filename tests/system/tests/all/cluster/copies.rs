@@ -13,7 +13,9 @@ const RECORD: &str = "var/lib/muster/gate/record";
 /// The address of a member that belongs to no machine.
 const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 99);
 
-pub(crate) fn an_old_store_in_the_middle_of_a_join_changes_nothing() {
+#[test]
+#[ignore = "slow; needs machines"]
+fn an_old_store_in_the_middle_of_a_join_changes_nothing() {
     let cluster = Watched::new(3, 0);
     nothing_is_made_before_every_server_has_answered(&cluster);
     let one_voter = copy(&cluster, "one-voter");

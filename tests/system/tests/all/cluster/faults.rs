@@ -34,17 +34,10 @@ fn cases() -> Vec<(Fault, &'static str)> {
     vec![(Fault::PowerFails, "stop"), (Fault::ProvisionerDies, "member"), (Fault::NetworkFails, "node")]
 }
 
-#[test]
-#[ignore = "slow; needs machines"]
-fn a_replacement_goes_on_after_any_fault() {
-    let cluster = Watched::new(3, 0);
-    (1..=3).for_each(|n| cluster.machine(n).power_on());
-    cluster.wait("all are ready", || {
-        cluster.etcd.three_voters() && (1..=3).all(|n| cluster.machine(n).is_ready())
-    });
+pub(super) fn a_replacement_goes_on_after_any_fault(cluster: &Watched) {
     for (fault, phase) in cases() {
         cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());
-        a_fault(&cluster, fault, phase);
+        a_fault(cluster, fault, phase);
     }
     cluster.nothing_went_wrong();
 }

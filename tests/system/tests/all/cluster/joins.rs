@@ -1,20 +1,11 @@
 //! Interrupts joins at the worst moments: kills the joining server or the provisioner.
 
 use super::Watched;
-use super::copies::an_old_store_in_the_middle_of_a_join_changes_nothing;
 use rig::config::name;
 use rig::lan::address;
 
-/// Two scenarios at the same time, each on its own LAN. Most of the time they wait.
 #[test]
 #[ignore = "slow; needs machines"]
-fn an_interrupted_join_ends_with_three_voters() {
-    std::thread::scope(|both| {
-        both.spawn(an_old_store_in_the_middle_of_a_join_changes_nothing);
-        a_killed_server_or_provisioner_only_delays_a_join();
-    });
-}
-
 fn a_killed_server_or_provisioner_only_delays_a_join() {
     let cluster = Watched::new(3, 0);
     a_learner_is_killed_beside_one_voter_and_the_next_right_after_its_add(&cluster);

@@ -31,6 +31,8 @@ pub(crate) mod registries;
 mod replace;
 /// The provisioner is lost and restored.
 mod restored;
+/// Runs several of these modules on one cluster.
+mod shared;
 /// A power cut truncates what k3s has unpacked.
 pub(crate) mod unpacked;
 /// k3s gets a new version.
@@ -49,10 +51,15 @@ use rig::vip::VIP;
 use std::collections::BTreeSet;
 use std::ops::Deref;
 
+/// How many events of the cluster the provisioner keeps.
+const KEPT_EVENTS: usize = 200;
+
 /// A cluster of seeded machines whose etcd is watched. The fields are dropped from top to bottom.
 struct Watched {
     etcd: Etcd,
     cluster: Cluster,
+    /// When the current row began. A reinstall deletes the logs that explain the events of earlier rows.
+    row_began_unix_ms: u64,
 }
 
 impl Deref for Watched {
@@ -75,7 +82,7 @@ impl Watched {
     fn new(servers: u8, workers: u8) -> Self {
         let cluster = Cluster::new(Mode::Seeded, config(servers, workers));
         cluster.machine(1).netns.ip(&["addr", "add", &format!("{VIP}/24"), "dev", "eth0"]).unwrap();
-        Self { etcd: Etcd::watch((1..=servers).map(|n| cluster.machine(n))), cluster }
+        Self { etcd: Etcd::watch((1..=servers).map(|n| cluster.machine(n))), cluster, row_began_unix_ms: 0 }
     }
 
     /// Why the provisioner lets server `n` wait.
@@ -101,8 +108,8 @@ impl Watched {
     /// Checks what must always be true: only one cluster was made, one change at a time, and numbers only rise.
     fn nothing_went_wrong(&self) {
         self.etcd.assert_one_cluster_and_one_change_at_a_time();
-        let events = self.provisioner.events();
-        one_change_at_a_time(&events);
+        one_change_at_a_time(&self.provisioner.events());
+        let events = self.provisioner.events_since(self.row_began_unix_ms);
         let gone = events.iter().filter(|event| event.contains("is no longer an etcd member;")).count();
         let evictions: usize = self.containers.iter().map(|machine| machine.said("Removed learner ")).sum();
         assert!(gone <= evictions, "{evictions} learners were evicted: {events:#?}");
@@ -134,7 +141,9 @@ fn gate_record(machine: &Container) -> GateRecord {
 /// Checks that each `X may join (fence N)` ends before the next begins, and that each fence is higher than the last.
 fn one_change_at_a_time(events: &[String]) {
     let (mut joining, mut newest) = (None, Vec::new());
-    for event in events {
+    // The oldest events may be the end of a join whose beginning was dropped.
+    let is_truncated = events.len() >= KEPT_EVENTS;
+    for event in events.iter().skip_while(|event| is_truncated && !event.contains(" may join (")) {
         if let Some((who, fence)) = event.split_once(" may join (fence ") {
             assert_eq!(joining.replace(who.to_owned()), None, "{who} may join too: {events:#?}");
             let fence: Vec<u64> =

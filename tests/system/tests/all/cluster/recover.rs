@@ -59,15 +59,10 @@ fn a_cluster_that_lost_its_quorum_goes_on_with_one_server() {
 }
 
 /// The snapshot makes another cluster with the same CA.
-#[test]
-#[ignore = "slow; needs machines"]
-fn a_damaged_database_is_replaced_by_a_snapshot() {
-    let cluster = Watched::new(1, 0);
+pub(super) fn a_damaged_database_is_replaced_by_a_snapshot(cluster: &Watched) {
     let etcdutl = programs::etcd().unwrap().with_file_name("etcdutl");
     assert!(etcdutl.exists(), "there is no etcdutl beside etcd");
-    cluster.machine(1).power_on();
-    cluster.wait("the cluster is made", || cluster.etcd.voters(&[1]) && cluster.provisioner.lock().is_none());
-    keep_a_value(&cluster);
+    keep_a_value(cluster);
     let before = cluster.etcd.answer(1).identity;
     let snapshot = cluster.machine(1).take_snapshot();
     cluster.machine(1).power_off();
@@ -81,7 +76,7 @@ fn a_damaged_database_is_replaced_by_a_snapshot() {
     cluster.provisioner.must(&RECOVERED);
     cluster.wait("it is the only server again", || cluster.etcd.voters(&[1]));
     assert_ne!(cluster.etcd.answer(1).identity, before);
-    assert!(has_value(&cluster));
+    assert!(has_value(cluster));
     cluster.wait("it is ready", || cluster.machine(1).is_ready());
 }
 

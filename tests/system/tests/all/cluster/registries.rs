@@ -22,15 +22,10 @@ const REGISTRIES: &str = "var/lib/muster/etc-rancher/k3s/registries.yaml";
 pub(crate) const IMAGE: &str = "team/app";
 const BOOTED: &str = "containerd successfully booted";
 
-#[test]
-#[ignore = "slow; needs machines, containerd, curl"]
-fn containerd_pulls_with_the_login_that_an_operator_entered() {
+pub(super) fn containerd_pulls_with_the_login_that_an_operator_entered(cluster: &Watched) {
     netns::require(&["curl", "grep"]);
     let programs = programs::containerd().unwrap();
-    let cluster = Watched::new(1, 0);
     let host = format!("{}:5000", address(1));
-    cluster.machine(1).power_on();
-    cluster.wait("it is ready", || cluster.machine(1).is_ready());
 
     let mirror = format!("http://{host}");
     let registry = toml::toml! {

@@ -6,23 +6,17 @@ use rig::config::name;
 use rig::lan::address;
 use std::time::Duration;
 
-#[test]
-#[ignore = "slow; needs machines"]
-fn a_server_is_replaced_running_failed_and_as_the_leader() {
-    let cluster = Watched::new(3, 1);
-    cluster.power_on();
-    cluster.wait("all four are ready", || (1..=4).all(|n| cluster.machine(n).is_ready()));
-    cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());
-    a_replacement_that_would_cost_the_quorum_is_refused(&cluster);
+pub(super) fn a_server_is_replaced_running_failed_and_as_the_leader(cluster: &Watched) {
+    a_replacement_that_would_cost_the_quorum_is_refused(cluster);
 
-    let leader = leader(&cluster);
-    replace_alive(&cluster, "alive", leader);
-    let leader = self::leader(&cluster);
-    replace_dead(&cluster, "dead-leader", leader);
+    let leader = leader(cluster);
+    replace_alive(cluster, "alive", leader);
+    let leader = self::leader(cluster);
+    replace_dead(cluster, "dead-leader", leader);
     cluster.nothing_went_wrong();
 }
 
-/// Each reinstall is cancelled, so that the server returns with its disk. The test above completes them.
+/// Each reinstall is cancelled, so that the server returns with its disk. The row above completes them.
 #[test]
 #[ignore = "soak: part of `make soak`"]
 fn a_reinstall_is_accepted_at_the_first_try_after_each_of_ten_power_cuts() {

@@ -6,18 +6,13 @@ use std::path::Path;
 
 const DATA: &str = "var/lib/rancher/k3s/data";
 
-#[test]
-#[ignore = "slow; needs machines"]
-fn k3s_starts_after_a_power_cut_that_truncated_what_it_had_unpacked() {
-    let cluster = Watched::new(1, 0);
-    cluster.machine(1).power_on();
-    cluster.wait("it is ready", || cluster.machine(1).is_ready());
-    cut_power(&cluster, &["k3s", "runc", ".sha256sums"]);
+pub(super) fn k3s_starts_after_a_power_cut_that_truncated_what_it_had_unpacked(cluster: &Watched) {
+    cut_power(cluster, &["k3s", "runc", ".sha256sums"]);
 
     // As in an upgrade: this version is not unpacked yet, and another command runs before k3s's unit does.
     cluster.machine(1).rename(DATA, &format!("{DATA}-before"));
     cluster.machine(1).kubectl(&["get", "nodes"]).unwrap();
-    cut_power(&cluster, &["runc"]);
+    cut_power(cluster, &["runc"]);
 }
 
 fn cut_power(cluster: &Watched, lost: &[&str]) {

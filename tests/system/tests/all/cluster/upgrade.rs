@@ -10,20 +10,14 @@ use rig::lan::address;
 
 const NEW: &str = "v1.37.0+k3s1";
 
-#[test]
-#[ignore = "slow; needs machines"]
-fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
-    let cluster = Watched::new(3, 1);
-    cluster.power_on();
-    cluster.wait("all four are ready", || (1..=4).all(|n| cluster.machine(n).is_ready()));
-    cluster.wait("the lock is free", || cluster.provisioner.lock().is_none());
+pub(super) fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready(cluster: &Watched) {
     let starts: Vec<usize> = (1..=4).map(|n| cluster.machine(n).starts()).collect();
 
     cluster
         .provisioner
         .edit(|config| config.machine(&name(4)).extend(toml::toml! { labels = { zone = "a" } }));
     cluster.provisioner.must(&["apply", "--yes"]);
-    cluster.wait("the worker's Node has its new label", || has_label(&cluster, "zone"));
+    cluster.wait("the worker's Node has its new label", || has_label(cluster, "zone"));
     cluster.machine(1).kubectl(&["label", "node", &name(4), "mine=yes"]).unwrap();
 
     cluster.provisioner.edit(|config| config.set("k3s", "version", NEW));
@@ -39,7 +33,7 @@ fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
     assert!(plan.contains("k3s.version") && plan.contains(OLD) && plan.contains(NEW), "{plan}");
 
     let servers = [1, 2, 3].map(address);
-    let writer = Writer::start(&cluster, &servers).unwrap();
+    let writer = Writer::start(cluster, &servers).unwrap();
     // So its gate refuses the new k3s.
     hold::hold(&root(cluster.machine(2))).unwrap();
     cluster.provisioner.must(&["apply", "--yes"]);
@@ -47,7 +41,7 @@ fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
         cluster.change(2) == Some(("upgrade".into(), "ready".into()))
             && cluster.reasons(2).contains(&format!("k3s {NEW} was started on mini-pc-2, but "))
     });
-    assert_eq!([1, 3, 4].map(|n| version(&cluster, n)), [NEW, OLD, OLD].map(|text| Some(text.to_owned())));
+    assert_eq!([1, 3, 4].map(|n| version(cluster, n)), [NEW, OLD, OLD].map(|text| Some(text.to_owned())));
     cluster.wait("the others carry on", || cluster.etcd.carry_on(&[1, 3]));
     assert_eq!(
         (cluster.machine(3).starts(), cluster.machine(4).starts()),
@@ -63,12 +57,12 @@ fn an_upgrade_goes_from_node_to_node_and_stops_if_one_does_not_become_ready() {
     assert!(cluster.provisioner.refused(&["rollout", "retry"]).contains("no setting has failed"));
     cluster.note(&cluster.provisioner.status_text());
     cluster.provisioner.must(&["rollout", "resume"]);
-    cluster.wait("it goes on", || (1..=4).all(|n| version(&cluster, n).as_deref() == Some(NEW)));
+    cluster.wait("it goes on", || (1..=4).all(|n| version(cluster, n).as_deref() == Some(NEW)));
     cluster.wait("all are ready, and nothing is under way", || {
         (1..=4).all(|n| cluster.machine(n).is_ready() && cluster.change(n).is_none())
     });
     cluster.wait("only the label that is gone from the file is gone from the Node", || {
-        has_label(&cluster, "mine") && !has_label(&cluster, "zone")
+        has_label(cluster, "mine") && !has_label(cluster, "zone")
     });
     let written = writer.end(&servers).unwrap();
     assert!(written.names.len() > 50, "only {} writes", written.names.len());

@@ -21,6 +21,7 @@ mod rename;
 /// The cluster that the rows share.
 mod site;
 
+use crate::rows::select_rows;
 use site::{Needs, Site};
 
 /// One situation. It begins and ends with a cluster in which all declared machines are ready.
@@ -36,7 +37,7 @@ const ROWS: [Row; 7] =
 #[test]
 #[ignore = "slow; needs machines"]
 fn following_the_hints_grows_replaces_and_removes_machines() {
-    let rows = select_rows(&std::env::var("MUSTER_ROWS").unwrap_or_default());
+    let rows = select_rows(&ROWS, |row| row.name);
     let mut site = Site::start(combine_needs(&rows));
     for row in rows {
         site.cluster.note(&format!("=== {}", row.name));
@@ -45,15 +46,7 @@ fn following_the_hints_grows_replaces_and_removes_machines() {
     }
 }
 
-/// The rows in a list with commas, or all if it is empty.
-fn select_rows(list: &str) -> Vec<Row> {
-    let names: Vec<&str> = list.split_terminator(',').collect();
-    let known = ROWS.map(|row| row.name);
-    assert!(names.iter().all(|name| known.contains(name)), "MUSTER_ROWS={list}: the rows are {known:?}");
-    ROWS.into_iter().filter(|row| names.is_empty() || names.contains(&row.name)).collect()
-}
-
-fn combine_needs(rows: &[Row]) -> Needs {
+fn combine_needs(rows: &[&Row]) -> Needs {
     let grows = rows.iter().any(|row| row.name == grow::ROW.name);
     Needs {
         three_servers: !grows && rows.iter().any(|row| row.needs.three_servers),
