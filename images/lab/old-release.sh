@@ -4,7 +4,7 @@
 #   old-release.sh e636d78      muster-ARCH  node/  cluster.toml, and for QEMU: muster-agent-x86_64  netboot/
 #   old-release.sh 1d96fe6c     muster-ARCH  node/  cluster.toml, and for containers: muster-agent  boot-machine
 #   old-release.sh d9ec3ee4     the same as for 1d96fe6c
-#   old-release.sh de19932f     the same without node/
+#   old-release.sh de19932f     the same as for 1d96fe6c
 #
 # As root. The images are for x86-64, and have today's Debian packages.
 # shellcheck source=scripts/lib.sh
@@ -17,7 +17,7 @@ e636d78 | 1d96fe6c | d9ec3ee4 | de19932f) ;;
 esac
 out=$cache/release-$commit
 lock "release-$commit"
-if [ -d "$out" ]; then finished "$out"; exit 0; fi
+if [ -d "$out/node" ]; then finished "$out"; exit 0; fi
 
 git -C "$repo" cat-file -e "$commit" || die "this clone lacks commit $commit" "git fetch --unshallow"
 "$repo/scripts/setup.sh" build x86_64-unknown-linux-musl images >&2
@@ -49,6 +49,6 @@ else
 fi
 strip -o "$parts/muster-$(uname -m)" target/debug/muster
 cp examples/cluster.toml "$parts"
-if [ "$commit" != de19932f ]; then image node; fi
+image node
 publish "$parts" "$out"
 finished "$out"

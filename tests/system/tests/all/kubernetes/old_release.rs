@@ -2,8 +2,9 @@
 //! docs/upgrade.md says, and one node is rolled back. A volume and a Secret are kept throughout.
 
 use super::lifecycle::{add_database, in_database};
-use super::{SERVERS, WORKER};
+use super::{SERVERS, WORKER, settings};
 use crate::os_update::{register, versions};
+use rig::clients::writer::Writer;
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, name};
 use rig::container::blank::KEEPS_ENTRIES;
@@ -18,6 +19,42 @@ const MODE: Mode = Mode::Full(KUBERNETES);
 /// On a real node the agent is a file, which can be replaced. In a container it is a bind mount.
 const UNBIND_AGENT: &str =
     "cd /run/muster/bin; cp muster-agent copy; umount -l $PWD/muster-agent; mv copy muster-agent";
+
+#[test]
+#[ignore = "soak: part of `make soak`"]
+fn a_cluster_of_de19932f_is_upgraded_in_the_middle_of_a_settings_rollout_and_keeps_its_data() {
+    let upgrade = Upgrade::install("de19932f", "0.3.0", RootLogin::Refused);
+    let cluster = &upgrade.cluster;
+    let servers = [1, 2, 3].map(address);
+    settings::start_rollout(cluster);
+    let mut turns = Vec::new();
+    (0..3).for_each(|_| settings::await_next_trial(cluster, &mut turns));
+    assert!(SERVERS.contains(&turns[2].as_str()), "{turns:?}");
+    cluster.wait("both workers and one server have the option", || {
+        settings::count_kubelets_with_option(cluster) == 3
+    });
+    let writer =
+        Writer::start_paced(cluster, &servers, Duration::from_secs(1), Duration::from_secs(2)).unwrap();
+
+    upgrade.start_new_provisioner();
+    cluster.wait("the new provisioner sees that server's trial", || {
+        settings::find_node_on_trial(cluster).as_ref() == Some(&turns[2])
+    });
+    assert_eq!(settings::count_kubelets_with_option(cluster), 3, "two servers still wait");
+    cluster.note(&cluster.provisioner.status_text());
+    // The operator does not wait for the rollout.
+    std::thread::scope(|scope| {
+        scope.spawn(|| upgrade.update_os(&[]));
+        (0..2).for_each(|_| settings::await_next_trial(cluster, &mut turns));
+    });
+    settings::await_end_of_rollout(cluster, 5);
+    let gap = writer.end(&servers).unwrap().longest_gap;
+    cluster.note(&format!("rolled out to {turns:?}; the longest time without a write was {gap:?}"));
+    assert!(gap < Duration::from_secs(40));
+    upgrade.update_adopted_worker();
+    upgrade.roll_back_worker();
+    assert_eq!(settings::count_kubelets_with_option(cluster), 5);
+}
 
 #[test]
 #[ignore = "soak: part of `make soak`"]
@@ -111,11 +148,15 @@ impl Upgrade {
     }
 
     fn replace_provisioner(&self) {
+        self.start_new_provisioner();
+        self.assert_all_is_kept("with the new provisioner");
+    }
+
+    fn start_new_provisioner(&self) {
         let muster = &self.cluster.provisioner;
         muster.stop();
         muster.use_program(&built("muster")).unwrap();
         muster.serve();
-        self.assert_all_is_kept("with the new provisioner");
     }
 
     /// Rolls out today's image, with more options of `muster apply --system`. Returns that command's messages.
