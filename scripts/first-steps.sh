@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Follows the README's first steps word by word, in a clean Debian 12 and 13 without a compiler, with the package that `make
 # package` has built. They end when pods run on four container machines. k3s is the stand-in with real Kubernetes, from a
-# local server.
+# local server. The operator pauses for two minutes before accepting the table of machines.
 #
 # Two cases need the directory MUSTER_DIST (default: target/dist) instead of the package. `cargo` takes only the images from
 # it, and `muster` from `cargo install`. `vm` installs it as `make install` does, and takes a QEMU guest from PXE to a ready

@@ -1,7 +1,7 @@
 //! Types the README's first steps on a clean Debian with its own systemd. `scripts/first-steps.sh` provides that system and the
 //! package, or the program of `cargo install`.
 
-use super::{Answers, add_machines, operate};
+use super::{Answers, TABLE, add_machines, is_question, operate};
 use netns::must;
 use rig::child::Child;
 use rig::cluster::{Cluster, Mode};
@@ -15,11 +15,14 @@ use std::env::var_os;
 use std::fs;
 use std::net::Ipv4Addr;
 use std::process::Command;
+use std::time::Duration;
 
 /// The stand-in has real Kubernetes only in this version, and runs no Kata pods.
 pub(crate) const STAND_IN_ANSWERS: Answers<'static> =
     &[("Use these settings", "n"), ("Install Kata", "n"), ("k3s [", KUBERNETES)];
 
+/// How long the operator thinks about the table of machines, while they wait in the boot image.
+const PAUSE: Duration = Duration::from_secs(120);
 const HOST: u8 = 8;
 const ADOPTED: u8 = 9;
 
@@ -38,7 +41,17 @@ fn the_readmes_first_steps_end_with_running_pods() {
         readme.split("```\n").find(|block| block.starts_with("apt install")).unwrap().lines().collect();
     let [install, up] = steps[..] else { panic!("{steps:?} are not two commands") };
     typed(install, &[]);
-    typed(up, STAND_IN_ANSWERS);
+    let mut has_paused = false;
+    let code = operate(&cluster, &type_command(host, up), STAND_IN_ANSWERS, |line| {
+        if !has_paused && line.starts_with(TABLE) && is_question(line) {
+            cluster.note(&format!("pausing for {PAUSE:?} at: {line}"));
+            netns::stop::pause(PAUSE).unwrap();
+            has_paused = true;
+        }
+        false
+    });
+    assert_eq!(code, Some(0));
+    assert!(has_paused, "`muster up` did not ask: {TABLE}");
     assert_eq!(host.run("systemctl is-enabled muster"), "enabled\n");
     assert!((1..=4).all(|n| cluster.machine(n).installs() == 1));
     host.run(&format!("ssh -o StrictHostKeyChecking=no root@{} true", address(1)));
