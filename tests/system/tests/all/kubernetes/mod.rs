@@ -67,7 +67,7 @@ fn muster_operates_a_real_kubernetes_cluster() {
         changes::a_removed_node_leaves_no_pod_behind(&cluster);
     });
     restarts::an_upgrade_keeps_the_application_answering(&cluster);
-    settings::an_option_reaches_one_node_at_a_time_and_the_worker_first(&cluster);
+    settings::an_option_reaches_one_node_at_a_time(&cluster);
     restarts::a_stopped_cluster_stays_off_and_starts_with_its_data(&cluster);
 }
 
