@@ -10,11 +10,13 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 /// The maximum size of one read or write, and of the buffer for it.
 const TRANSFER: usize = 4 << 20;
 /// O_DIRECT needs memory that is aligned to the logical block size. A page is enough for all disks.
 const ALIGN: usize = 4096;
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct BlockDevice {
     path: PathBuf,
@@ -136,7 +138,7 @@ impl Disk for BlockDevice {
 
     fn lend(&mut self, work: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
         self.flush()?;
-        self.file = None;
+        self.file.take().map_or(Ok(()), |file| close_everywhere(file, &self.path))?;
         let worked = work(&self.path);
         let (file, direct) = open(&self.path, self.access)?;
         if identity(&file)? != self.identity {
@@ -146,6 +148,19 @@ impl Disk for BlockDevice {
         self.direct = direct;
         worked
     }
+}
+
+/// A process that another thread is starting has a copy of the file until its `exec`, and keeps the disk busy. A lock ends
+/// with the last copy.
+#[expect(clippy::disallowed_methods, reason = "a wait for a lock has no timeout")]
+fn close_everywhere(file: File, path: &Path) -> io::Result<()> {
+    let _best_effort = file.try_lock_shared();
+    drop(file);
+    let (probe, began) = (File::open(path)?, Instant::now());
+    while probe.try_lock().is_err() && began.elapsed() < CLOSE_TIMEOUT {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    probe.unlock()
 }
 
 fn open(path: &Path, access: Access) -> io::Result<(File, bool)> {
@@ -207,5 +222,24 @@ mod tests {
         let path = file();
         let mut disk = BlockDevice::read_only(&path, 512).unwrap();
         assert!(disk.write_at(0, &[1; 512]).is_err());
+    }
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the copy must outlast the start of `lend`")]
+    fn a_disk_is_lent_only_after_its_last_copy_is_closed() {
+        let image = NamedTempFile::new().unwrap();
+        let mut disk = BlockDevice::exclusive(image.path(), 512).unwrap();
+        let copy = std::sync::Mutex::new(disk.file().unwrap().try_clone().ok());
+        std::thread::scope(|threads| {
+            threads.spawn(|| {
+                std::thread::sleep(Duration::from_millis(200));
+                copy.lock().unwrap().take();
+            });
+            disk.lend(&mut |_| {
+                assert!(copy.lock().unwrap().is_none());
+                Ok(())
+            })
+            .unwrap();
+        });
     }
 }
