@@ -36,6 +36,8 @@ pub const SEEN: &str = "/var/lib/muster/seen";
 pub const SETTINGS_TRIALS: &str = "/var/lib/muster/settings-trials";
 /// chronyd reads every file of this kind there.
 pub const TIME_SERVERS: &str = "/run/muster/chrony/muster.sources";
+/// This empty file keeps chronyd from stepping the clock by itself.
+pub const CHRONY_STEP: &str = "/run/muster/chrony/step.conf";
 /// [`BootRecord`] as JSON, written by PID 1. The node service keeps the address and the lease in it up to date.
 pub const BOOT: &str = "/run/muster/boot";
 /// An empty file: containerd's configuration has changed since k3s started. The k3s gate removes it.

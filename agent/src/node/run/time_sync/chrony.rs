@@ -102,5 +102,10 @@ mod tests {
     fn a_time_server_that_answers_late_steps_no_clock_by_itself() {
         let config = include_str!("../../../../../images/node/root/etc/chrony/chrony.conf");
         assert!(!config.lines().any(|line| line.starts_with("makestep")));
+        let (hiding, name) = crate::state::CHRONY_STEP.rsplit_once('/').unwrap();
+        assert!(config.contains(&format!("confdir {hiding} /etc/chrony/older-agent\n")));
+        let older =
+            format!("{}/../images/node/root/etc/chrony/older-agent/{name}", env!("CARGO_MANIFEST_DIR"));
+        assert_eq!(std::fs::read_to_string(older).unwrap(), "makestep 1 3\n");
     }
 }
