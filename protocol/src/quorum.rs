@@ -32,6 +32,15 @@ struct Missing {
     last_look_ms: u64,
 }
 
+/// Whether this server is a voter. If the quorum was lost right after its promotion, only its etcd says so.
+pub fn has_joined(record: &GateRecord, own: Option<&OwnMember>) -> bool {
+    match record {
+        GateRecord::Member { .. } => true,
+        GateRecord::Joining { .. } => own.is_some_and(|own| !own.learner && own.member_id != 0),
+        GateRecord::Fresh | GateRecord::Initialising { .. } => false,
+    }
+}
+
 impl QuorumWatch {
     /// Notes what one server sees.
     #[must_use]
@@ -46,7 +55,7 @@ impl QuorumWatch {
             return Self::default();
         }
         // Others cannot ask etcd's members whether there is a quorum.
-        if !matches!(record, GateRecord::Member { .. }) {
+        if !has_joined(record, own) {
             return self;
         }
         let since_ms = self.recent(now_ms).map_or(now_ms, |missing| missing.since_ms);

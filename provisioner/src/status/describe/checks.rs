@@ -24,9 +24,9 @@ use crate::store::{Read, StoreError};
 use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::capability::Capability;
 use muster_protocol::condition::{Condition, ConditionCode, Conditions};
-use muster_protocol::etcd::GateRecord;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::quorum::has_joined;
 use muster_protocol::staged::is_working;
 use muster_protocol::status::{State, Status};
 
@@ -319,8 +319,8 @@ impl Sources<'_> {
             .servers()
             .get(name)
             .filter(|heard| now.mono_ms.saturating_sub(heard.at_ms) <= SILENT_MS);
-        let record = heard.map(|heard| &heard.report.record);
-        matches!(record, Some(GateRecord::Member { .. })) && self.cx.config.servers().count() > 1
+        heard.is_some_and(|heard| has_joined(&heard.report.record, heard.report.own.as_ref()))
+            && self.cx.config.servers().count() > 1
     }
 }
 

@@ -5,9 +5,10 @@ use super::dropin::no_drop_in;
 use super::record::{GateState, RECOVERY, read_datastore};
 use super::refusal::GateRefusal;
 use super::{GRANT, GateError, restore};
+use crate::node::artifacts::versions::Version;
 use crate::node::data_disks;
-use crate::node::k3s::hold;
 use crate::node::k3s::token_store::{Tokens, server_keys};
+use crate::node::k3s::{files, hold};
 use crate::settings_trial::SettingsTrials;
 use crate::state::{BOOT, KEY, MANIFEST, Root, StateError, TRUST};
 use muster_protocol::etcd::GateRecord;
@@ -53,6 +54,17 @@ impl LocalState {
         let saved = GateState::load(root)?;
         let restored = restore::fence(root, &trust);
         Ok(Self { trust, key, manifest, servers, saved, restored, installation, firmware_key })
+    }
+
+    /// As [`Self::read`], with the options for the version that is going to start.
+    pub(super) fn read_for_k3s(root: &Root) -> Result<Self, StateError> {
+        let mut local = Self::read(root)?;
+        if let Some((installed, trials)) =
+            Version::current(&root.path(files::BASE)).zip(root.settings_trials())
+        {
+            local.keep_options_until_switch(&installed, &trials);
+        }
+        Ok(local)
     }
 
     /// During an upgrade, k3s may restart before the switch. It then keeps its options, because it may refuse the new ones.

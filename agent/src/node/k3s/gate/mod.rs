@@ -42,7 +42,6 @@ mod timers;
 
 use crate::clock::unix_ms;
 use crate::net::route::port_with;
-use crate::node::artifacts::versions::Version;
 use crate::node::data_disks;
 use crate::node::k3s::gate::registries::Registries;
 use crate::node::k3s::token::{Malformed, Token, token_hash};
@@ -128,12 +127,7 @@ impl GateError {
 pub async fn run_once(root: &Root) -> anyhow::Result<()> {
     // Before the settings are read, so that a revert in between still gets its restart.
     root.remove(K3S_REVERT_DUE)?;
-    let mut local = LocalState::read(root).context("reading this node's files")?;
-    if let Some((installed, trials)) =
-        Version::current(&root.path(super::files::BASE)).zip(root.settings_trials())
-    {
-        local.keep_options_until_switch(&installed, &trials);
-    }
+    let local = LocalState::read_for_k3s(root).context("reading this node's files")?;
     let boot = root.boot(&root.path(BOOT)).context("reading the boot record")?;
     // The owner of an adopted machine sets its declared address, possibly after k3s has started.
     let is_declared = local.manifest.get().network.address.is_some();

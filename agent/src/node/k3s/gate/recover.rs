@@ -27,7 +27,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use muster_identity::etcd_id::restored_cluster_id;
 use muster_protocol::etcd::{GateRecord, OtherMember, OwnMember};
 use muster_protocol::ids::{NodeName, Number, Role};
-use muster_protocol::quorum::sees_quorum;
+use muster_protocol::quorum::{has_joined, sees_quorum};
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::net::Ipv4Addr;
@@ -110,6 +110,12 @@ pub fn may_recover(
         GateRecord::Member { .. } => Ok(()),
         // An earlier recovery leaves a record like that until etcd is healthy. A join names the cluster that it is for.
         GateRecord::Joining { .. } if saved.expected.is_none() => Ok(()),
+        // etcd promotes only a learner that has caught up.
+        GateRecord::Joining { .. }
+            if has_joined(&saved.record, own) && own.is_some_and(|own| own.identity == saved.expected) =>
+        {
+            Ok(())
+        }
         GateRecord::Joining { .. } | GateRecord::Initialising { .. } => Err(NotRecoverable::NeverJoined),
         GateRecord::Fresh => Err(NotRecoverable::NoData),
     }
@@ -136,7 +142,7 @@ pub fn recover(options: &RecoverOptions) -> anyhow::Result<()> {
 /// The same for tests of whole clusters, which cannot wait for minutes.
 pub fn recover_with(options: &RecoverOptions, patience: Patience) -> anyhow::Result<()> {
     let root = &options.root;
-    let local = LocalState::read(root).context("reading this node's files")?;
+    let local = LocalState::read_for_k3s(root).context("reading this node's files")?;
     ensure!(local.manifest.get().role == Role::Server, NotRecoverable::Worker);
     local.is_in_its_machine()?;
     let begun = root.load(RECOVERY)?;
@@ -250,7 +256,7 @@ impl RecoverySteps for Attempt<'_> {
     async fn look(&mut self) -> anyhow::Result<()> {
         let root = &self.options.root;
         // The node service may have changed its files since the last look.
-        self.local = LocalState::read(root).context("reading this node's files")?;
+        self.local = LocalState::read_for_k3s(root).context("reading this node's files")?;
         let begun: Option<Recovery> = root.load(RECOVERY)?;
         ensure!(
             begun == self.begun,

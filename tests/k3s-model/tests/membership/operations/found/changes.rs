@@ -312,3 +312,12 @@ fn a_worker_that_joined_unseen_loses_its_node_before_its_next_install() {
 fn a_cluster_without_disks_and_snapshots_can_be_abandoned() {
     check(NEW_CLUSTER, &[Wait(16), AwaitProgress(5), Suffer(DeadDisk(0)), Suffer(DeadMachine(1))]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_second_server_can_be_recovered_if_the_first_dies_right_after_its_promotion() {
+    check(
+        NEW_CLUSTER,
+        &[Ask(AddModule), Wait(9), AwaitProgress(1), Wait(3), AwaitProgress(5), Suffer(DeadMachine(4))],
+    );
+}
