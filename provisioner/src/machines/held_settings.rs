@@ -152,6 +152,22 @@ pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -
     for unproven in list_unproven(tx, config)? {
         unproven.change().withhold(&mut settings, None);
     }
+    // Any argument that a node had when it failed may be the cause, if the owner has deleted it since.
+    let declared = declared_settings(config, machine, &row);
+    for failure in list_failures(tx)?
+        .iter()
+        .filter(|it| k3s == config.k3s.version && !it.tried.changes_datastore(&declared))
+    {
+        settings.shared_options.retain_mut(|(key, values)| {
+            let has = |of: &StagedSettings, value: &String| {
+                of.shared_options.iter().any(|(same, all)| same == key && all.contains(value))
+            };
+            let is_suspect = |value: &String| {
+                key.ends_with("-arg") && has(&failure.tried, value) && !has(&declared, value)
+            };
+            values.extract_if(.., |it| is_suspect(it)).count() == 0 || !values.is_empty()
+        });
+    }
     delete_trial(tx, &machine.name)?;
     pass_on_retry(tx, &machine.name)?;
     hold(tx, config, machine, settings)

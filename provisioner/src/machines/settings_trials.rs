@@ -9,6 +9,7 @@ use crate::store::rows::{
 };
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::ids::NodeName;
+use muster_protocol::staged::{SettingsGroup, StagedSettings};
 
 /// The key of the first trial. That of a repair beside it continues with the node's name.
 const TRIAL_KEY: &str = "settings-trial";
@@ -50,6 +51,30 @@ pub(super) fn edit_failures(
         _ if failures.is_empty() => tx.delete(FAILED_SETTINGS, FAILED_SETTINGS_KEY),
         _ => tx.put(FAILED_SETTINGS, FAILED_SETTINGS_KEY, &failures),
     }
+}
+
+/// Values that failed together with a wrong one have now worked without it. That clears only their own group.
+pub(super) fn forget_disproved_failures(
+    tx: &mut Tx,
+    working: &StagedSettings,
+    before: &StagedSettings,
+) -> Result<(), StoreError> {
+    edit_failures(tx, |all| {
+        all.retain_mut(|failure| {
+            let worked = failure.change().find_in(working, Some(before));
+            for group in SettingsGroup::ALL {
+                if failure
+                    .tried
+                    .changes(&failure.previous, group, failure.role)
+                    .iter()
+                    .any(|it| worked.contains(it))
+                {
+                    failure.previous.copy_group(group, &failure.tried);
+                }
+            }
+            failure.previous != failure.tried
+        })
+    })
 }
 
 /// What this trial is about. `None` if its node is no longer declared.

@@ -41,7 +41,7 @@ impl SettingsWatch {
         }
     }
 
-    /// Applies the network files, and probes peers and proxy for their trials. Call this after [`Self::prepare`].
+    /// Applies the network files, and probes peers and proxy for their trials. Call this after [`TrialRunner::prepare`].
     pub(super) async fn follow_network(&mut self, node: &NodeState, provisioner: Option<SocketAddr>) {
         self.proxy.follow(self.runner.trials.proxy_on_trial()).await;
         if !node.machine.boot.adopted {

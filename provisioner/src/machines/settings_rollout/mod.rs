@@ -17,7 +17,8 @@ use super::known::machine_row;
 use super::manifest::manifest;
 use super::settings::{declared_settings, held_key, kept_settings};
 use super::settings_trials::{
-    delete_trial, edit_failures, list_failures, list_trials, pass_on_retry, save_trial, tried_in,
+    delete_trial, edit_failures, forget_disproved_failures, list_failures, list_trials, pass_on_retry,
+    save_trial, tried_in,
 };
 use crate::cluster::controller::Controller;
 use crate::cluster::permit::Disruption;
@@ -169,10 +170,7 @@ impl<'a> SettingsRollout<'a> {
                 report.and_then(|it| it.evidence.settings.as_ref()).is_some_and(|it| it.trial.is_some());
             // A node that was broken before passes without working, which proves nothing.
             if has_passed && has_verdict && report.is_some_and(|it| is_working(&it.evidence)) {
-                // The values that failed together with a wrong one have now worked without it.
-                edit_failures(tx, |all| {
-                    all.retain(|it| it.change().find_in(&current, Some(&trial.previous)).is_empty())
-                })?;
+                forget_disproved_failures(tx, &current, &trial.previous)?;
             } else if is_undone && !has_passed {
                 hold(tx, config, machine, next)?;
             }

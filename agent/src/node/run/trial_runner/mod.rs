@@ -169,7 +169,7 @@ impl TrialRunner {
                         self.reboot_at_ms = Some(now_ms + SURVIVAL_MS);
                     }
                     SettingsGroup::Host => {}
-                    SettingsGroup::K3s => self.revert.begin(),
+                    SettingsGroup::K3s => self.revert.begin(node),
                     SettingsGroup::Address => self.reboot_at_ms = Some(now_ms),
                 }
             }

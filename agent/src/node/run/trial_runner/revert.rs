@@ -18,7 +18,9 @@ pub(super) struct K3sRevert {
 }
 
 impl K3sRevert {
-    pub(super) fn begin(&mut self) {
+    /// Call this before the failure is saved, so that a killed service does not forget the restart.
+    pub(super) fn begin(&mut self, node: &mut impl TrialHost) {
+        node.set_revert_due(true);
         self.is_unwritten = true;
     }
 
@@ -47,6 +49,9 @@ impl K3sRevert {
             Ok(clearance) => clearance,
             Err(why) => return waits(&why.to_string(), Some(QUORUM_HINT)),
         };
+        if facts.is_working && !node.is_gate_open() {
+            return waits("the gate would not let it start again", None);
+        }
         if clearance == Clearance::QuorumRemains && facts.is_connected && !facts.may_restart_k3s {
             self.unpermitted_since_ms = Some(since_ms);
             if facts.now_ms.saturating_sub(since_ms) < PERMIT_TIMEOUT_MS {

@@ -1,10 +1,11 @@
 //! When a trial or its revert restarts k3s or the machine.
 
 use super::*;
-use crate::node::k3s::gate::tests::receive;
+use crate::node::k3s::gate::testing::{identity, saved};
+use crate::node::k3s::gate::tests::{receive, write_wal};
 use crate::node::k3s::gate::{config, run_once};
 use crate::testing::a_voter;
-use muster_protocol::etcd::OwnMember;
+use muster_protocol::etcd::{GateRecord, OwnMember};
 use muster_protocol::sealed::Secret;
 use muster_protocol::staged::StagedSettings;
 use muster_protocol::staged::TrialVerdict::{self, Failed, Passed, Trying};
@@ -19,6 +20,20 @@ fn add_option(manifest: &mut Manifest) {
 async fn working_node(n: u8) -> (Scratch, Booted) {
     let root = running_node(n, |_| ()).await;
     receive(&root, Secret::AgentToken, &"a".repeat(64));
+    if n == 1 {
+        write_wal(&root, "mini-pc-1-1a2b3c4d");
+        saved(
+            0,
+            GateRecord::Member {
+                identity: identity(),
+                name: "mini-pc-1-1a2b3c4d".into(),
+                address: Cluster::address(1),
+            },
+        )
+        .save(&root)
+        .unwrap();
+        receive(&root, Secret::ServerToken, &"b".repeat(64));
+    }
     let mut booted = boot(&root, 1).await;
     booted.start_k3s();
     booted.node.seen.installed_k3s = Some(booted.node.local.manifest.get().k3s.version.clone());
@@ -98,6 +113,17 @@ async fn without_a_provisioner_a_bad_proxy_is_reverted_only_with_a_quorum() {
     server.connect_to(&[2, 3]);
     server.run(5, true, false).await;
     assert_eq!(server.outcome(), (1, Failed));
+}
+
+#[tokio::test]
+async fn a_revert_stops_no_working_k3s_that_could_not_start_again() {
+    let (root, mut server) =
+        trying(1, |it| it.settings.image_pulls.proxy = Some("http://proxy:3128".into())).await;
+    server.watch.proxy.is_unreachable = true;
+    server.connect_to(&[2, 3]);
+    root.write("/etc/rancher/k3s/config.yaml.d/own.yaml", b"server: https://elsewhere\n", 0o600).unwrap();
+    server.run(1000, true, false).await;
+    assert_eq!(server.outcome(), (0, Trying));
 }
 
 #[tokio::test]

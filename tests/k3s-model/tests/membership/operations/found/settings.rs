@@ -277,3 +277,43 @@ fn two_voters_without_a_quorum_may_restart_for_new_settings() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_install_gets_no_deleted_argument_with_which_a_node_has_failed() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(23),
+            Wait(5),
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(22),
+            Ask(AddFatal(Harm::StopsK3s)),
+            AwaitProgress(4),
+            AwaitProgress(5),
+            Ask(Node(NodeAction::Reinstall, 1)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_module_that_works_does_not_clear_the_proxy_that_failed_with_it() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(AddFatal(Harm::BreaksProxy)),
+            Ask(Node(NodeAction::Remove, 2)),
+            AwaitProgress(11),
+            Ask(AddModule),
+            AwaitProgress(9),
+            Ask(DeleteLastEntry),
+            AwaitProgress(10),
+            Ask(UpgradeWithOption),
+            Wait(1),
+            Ask(Node(NodeAction::Reinstall, 3)),
+            Ask(Node(Cancel, 3)),
+            Wait(36),
+        ],
+    );
+}
