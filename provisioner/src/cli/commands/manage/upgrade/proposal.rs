@@ -24,6 +24,8 @@ pub(super) struct Running {
     pub(super) bad_images: Vec<String>,
     /// An earlier run was interrupted after it had edited the file.
     pub(super) is_resumed: bool,
+    /// That run has already taken a minor version of k3s.
+    pub(super) resumes_minor: bool,
 }
 
 #[derive(Debug, Default)]
@@ -138,7 +140,7 @@ fn propose_k3s(running: &Running, releases: &Known<Vec<String>>, takes_minor: bo
         let first = if needs_patch { "etcd needs the patch release" } else { "the last upgrade must finish" };
         k3s.notes
             .push(format!("{first} before the next minor version (hint: then run muster upgrade --minor)"));
-        k3s.ends_current &= is_unfinished;
+        k3s.ends_current &= running.resumes_minor;
     }
     k3s
 }

@@ -4,6 +4,7 @@ use super::UpgradeArgs;
 use super::proposal::{Available, Component, Proposal, UpdateAction, propose_updates};
 use super::survey::{is_upgrading, list_nodes, locate_marker, runs_sandboxes, survey_cluster};
 use crate::api::apply::{Apply, Compare, Edit, When};
+use crate::api::os_update::ApplySystem;
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
 use crate::cli::clients::provisioner::Client;
@@ -35,6 +36,7 @@ const VERIFY_TIMEOUT_S: u64 = 5 * 60;
 pub(super) struct PlannedUpgrade {
     pub(super) proposal: Proposal,
     pub(super) is_resumed: bool,
+    is_minor: bool,
     draft: Draft,
 }
 
@@ -71,7 +73,9 @@ impl PlannedUpgrade {
         let draft = Draft::new(path, |text| write_versions(text, &file, &proposal, available))?;
         let mut terms = describe_effects(client, &status, &proposal)?;
         terms.pin_with_note(&file.text, "The file was edited.");
-        Ok((Self { proposal, is_resumed: running.is_resumed, draft }, terms))
+        let is_minor = running.resumes_minor
+            || proposal.k3s.target().is_some_and(|to| proposal.k3s.minor.as_deref() == Some(to));
+        Ok((Self { proposal, is_minor, is_resumed: running.is_resumed, draft }, terms))
     }
 
     /// The file is edited only when downloads and builds have succeeded, so a failure leaves no unapplied edit.
@@ -84,15 +88,12 @@ impl PlannedUpgrade {
         let _interrupt = explain_on_interrupt(CONTINUES.into());
         let config = &self.draft.config;
         let timeout_s = args.timeout.unwrap_or_else(|| default_limit_s(config.machines.len(), None));
-        if !client.get(routes::STATUS)?.cluster.rollout.left.is_empty() {
-            print::note("\n==> Waiting for the OS update that has begun");
-            follow_rollout(client, true, timeout_s, CONTINUES)?;
-        }
+        await_os_update(client, timeout_s)?;
         self.fetch_and_build(common, args)?;
         let request = plan_only(client, config.text.clone(), is_version)?;
         let marker = locate_marker(client)?;
         self.draft.save()?;
-        durable::replace(&marker, b"", durable::PRIVATE)?;
+        durable::replace(&marker, if self.is_minor { b"minor" } else { b"" }, durable::PRIVATE)?;
         if self.proposal.changes_releases() {
             print::note("\n==> Upgrading the nodes (muster apply)");
             client.call(routes::APPLY, &Apply { force: args.force, ..request })?;
@@ -136,6 +137,24 @@ impl PlannedUpgrade {
             build_fresh_images(common, *arch, config)?;
         }
         Ok(())
+    }
+}
+
+/// Somebody may cancel it meanwhile. The later steps must not start it again.
+fn await_os_update(client: &mut Client, timeout_s: u64) -> Result<(), Failure> {
+    let left = client.get(routes::STATUS)?.cluster.rollout.left;
+    if left.is_empty() {
+        return Ok(());
+    }
+    print::note("\n==> Waiting for the OS update that has begun");
+    follow_rollout(client, true, timeout_s, CONTINUES)?;
+    let plan = client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: true, ..ApplySystem::default() })?;
+    match plan.nodes.iter().find(|node| node.step.restarts() && left.contains(&node.name.to_string())) {
+        Some(node) => Err(Code::Failed.because(format!(
+            "the OS update has ended, but {} lacks the newest image\nhint: muster upgrade asks again",
+            node.name
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -70,6 +70,7 @@ pub(super) fn survey_cluster(client: &mut Client, config: &Config) -> Result<Run
         kata: config.kata.as_ref().map(|kata| Deployed::new(&kata.version)),
         bad_images: rollout.failed.iter().filter(|it| it.is_bad).map(|it| it.version.clone()).collect(),
         is_resumed: locate_marker(client)?.exists(),
+        resumes_minor: std::fs::read(locate_marker(client)?).is_ok_and(|it| it == b"minor"),
         ..Running::default()
     };
     for node in list_nodes(&status) {

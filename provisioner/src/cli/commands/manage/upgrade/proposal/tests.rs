@@ -33,6 +33,20 @@ fn k3s_takes_patches_and_on_request_one_minor_version() {
 }
 
 #[test]
+fn a_minor_version_that_is_held_back_counts_as_left_out_unless_the_interrupted_run_took_one() {
+    let releases = Ok(vec!["v1.37.1+k3s1".into(), "v1.38.0+k3s1".into()]);
+    for resumes_minor in [false, true] {
+        let running = Running {
+            k3s: deployed("v1.37.1+k3s1", false),
+            is_resumed: true,
+            resumes_minor,
+            ..Running::default()
+        };
+        assert_eq!(propose_k3s(&running, &releases, true).ends_current, resumes_minor);
+    }
+}
+
+#[test]
 fn kata_needs_a_known_layout_and_an_archive() {
     let release = |version: &str, arch| KataRelease {
         version: version.into(),
