@@ -219,18 +219,44 @@ pub fn restore_hardware(text: &str, earlier: &str, name: &NodeName) -> Result<St
     })
 }
 
-/// Gives `text` the values of `[provisioner]` that `own` has.
+/// Gives `text` exactly the values of `[provisioner]` that `own` has.
 pub fn keep_provisioner(text: &str, own: &str) -> Result<String, EditError> {
     let own = parse(own)?;
     let section = own.get("provisioner").and_then(Item::as_table_like);
+    let mut text = text.to_owned();
+    while let Some(span) =
+        find_provisioner_key(&text, |key| section.is_some_and(|own| !own.contains_key(key)))?
+    {
+        text = splice(&text, span, "");
+    }
     let mut values =
         section.into_iter().flat_map(TableLike::iter).filter_map(|(key, item)| Some((key, item.as_value()?)));
-    values.try_fold(text.to_owned(), |text, (key, value)| {
+    values.try_fold(text, |text, (key, value)| {
         let is_same = |old: &Item| old.as_str() == value.as_str() && old.as_integer() == value.as_integer();
         let has_value =
             parse(&text)?.get("provisioner").and_then(|section| section.get(key)).is_some_and(is_same);
         if has_value { Ok(text) } else { set(&text, Place::Table("provisioner"), key, value.clone()) }
     })
+}
+
+/// The text of such a key of `[provisioner]`: its line, or in an inline table its pair with one comma.
+fn find_provisioner_key(
+    text: &str,
+    is_meant: impl Fn(&str) -> bool,
+) -> Result<Option<Range<usize>>, EditError> {
+    Ok(parse(text)?.get("provisioner").and_then(|section| {
+        let table = section.as_table_like()?;
+        let (key, value) = table.get_key_value(table.iter().find(|(key, _)| is_meant(key))?.0)?;
+        let (before, after) = (&text[..key.span()?.start], &text[value.span()?.end..]);
+        let (before, after) = match (section.is_inline_table(), after.trim_start().strip_prefix(',')) {
+            (true, Some(rest)) => (before, rest),
+            (true, None) => (before.trim_end().trim_end_matches(','), after),
+            (false, _) => {
+                (before.trim_end_matches(|c| c != '\n'), after.split_once('\n').map_or("", |(_, rest)| rest))
+            }
+        };
+        Some(before.len()..text.len() - after.len())
+    }))
 }
 
 /// Whether the text has an entry with this name.

@@ -93,7 +93,7 @@ impl Access {
 pub(crate) fn newest_roster(common: &Common, credential: &Credential) -> Result<Roster, Failure> {
     // The client keeps the roster that comes with the answer.
     let asked =
-        Client::new(common).and_then(|mut client| client.call_within(routes::STATUS, &(), PROVISIONER));
+        Client::new(common).and_then(|mut client| client.call_within(&routes::STATUS, &(), PROVISIONER));
     match asked {
         Err(failure) if failure.code == Code::Usage => return Err(failure),
         Err(failure) => tracing::debug!(?failure, "the provisioner does not answer"),

@@ -88,7 +88,7 @@ impl Client {
         route: Route<Q, R>,
         request: &Q,
     ) -> Result<R, Failure> {
-        self.when_present(&route.method, |client| client.exchange(&route, request, REQUEST_TIMEOUT))
+        self.when_present(&route.method, |client| client.call_within(&route, request, REQUEST_TIMEOUT))
     }
 
     /// Calls a route that takes no request.
@@ -114,15 +114,6 @@ impl Client {
 
     /// Like `call`, with its own time limit: a short one suits questions that the nodes can answer, too.
     pub(crate) fn call_within<Q: Serialize, R: DeserializeOwned>(
-        &mut self,
-        route: Route<Q, R>,
-        request: &Q,
-        limit: Duration,
-    ) -> Result<R, Failure> {
-        self.exchange(&route, request, limit)
-    }
-
-    fn exchange<Q: Serialize, R: DeserializeOwned>(
         &mut self,
         route: &Route<Q, R>,
         request: &Q,
@@ -184,7 +175,7 @@ impl Client {
         }
         let mut has_explained = false;
         loop {
-            let uptime = match self.exchange(&routes::UPTIME, &(), REQUEST_TIMEOUT) {
+            let uptime = match self.call_within(&routes::UPTIME, &(), REQUEST_TIMEOUT) {
                 // An older provisioner lacks the route.
                 Err(failure) if failure.code == Code::NotFound => return Ok(()),
                 reply => Duration::from_millis(reply?),

@@ -46,5 +46,5 @@ pub(crate) fn is_served(common: &Common) -> bool {
 }
 
 fn probe(common: &Common, limit: Duration) -> Result<(), Failure> {
-    Client::new(common)?.call_within(routes::IMAGES, &(), limit).map(drop)
+    Client::new(common)?.call_within(&routes::IMAGES, &(), limit).map(drop)
 }

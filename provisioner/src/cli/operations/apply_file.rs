@@ -44,7 +44,7 @@ pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Fail
         let request = Apply { dry_run: false, base: Some(plan.base), ..request };
         match request.manifests.contents.is_empty() {
             true => client.call(routes::APPLY, &request)?,
-            false => client.call_within(routes::APPLY, &request, UPLOAD_TIMEOUT)?,
+            false => client.call_within(&routes::APPLY, &request, UPLOAD_TIMEOUT)?,
         };
         print::note("applied. muster status --watch shows the progress");
     }

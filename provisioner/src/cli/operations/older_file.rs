@@ -50,7 +50,7 @@ pub(crate) fn offer_update_on_provisioner(common: &Common, yes: bool) -> Result<
 }
 
 pub(super) fn query_older(client: &mut Client, text: String) -> Option<OlderFile> {
-    client.call_within(routes::COMPARE, &Compare { text }, COMPARE_TIMEOUT).ok()?.older
+    client.call_within(&routes::COMPARE, &Compare { text }, COMPARE_TIMEOUT).ok()?.older
 }
 
 pub(crate) fn describe_older(path: &Path, older: OlderFile) -> Hinted {
@@ -63,12 +63,7 @@ pub(crate) fn describe_older(path: &Path, older: OlderFile) -> Hinted {
 }
 
 pub(crate) fn fetch_applied(client: &mut Client) -> Result<String, Failure> {
-    client.get(routes::APPLIED_CONFIG).map_err(|failure| match failure.code {
-        Code::NotFound => Code::Failed.because(
-            "the provisioner is too old to send its cluster.toml\nhint: upgrade muster there, and restart `muster serve`",
-        ),
-        _ => failure,
-    })
+    client.get_unless_too_old(routes::APPLIED_CONFIG, "send its cluster.toml")
 }
 
 /// Replaces the file with the applied text, and keeps a copy. `[provisioner]` stays, because the service reads it from here.

@@ -47,7 +47,7 @@ pub(crate) const AWAY: &str = "the provisioner does not answer (hint: is `muster
 
 /// `None` while the provisioner does not answer. One that restarts continues its changes.
 pub(crate) fn status_unless_away(client: &mut Client) -> Result<Option<ClusterStatus>, Failure> {
-    match client.call_within(routes::STATUS, &(), REQUEST_TIMEOUT) {
+    match client.call_within(&routes::STATUS, &(), REQUEST_TIMEOUT) {
         Err(failure) if failure.is_transient() => Ok(None),
         Err(failure) => Err(failure),
         Ok(mut status) => {

@@ -90,7 +90,7 @@ pub(crate) fn from_provisioner(
     timeouts: &Timeouts,
 ) -> Result<ClusterStatus, Failure> {
     let ask = |mut client: Client| -> Result<_, Failure> {
-        Ok((client.call_within(routes::STATUS, &(), timeouts.provisioner)?, client))
+        Ok((client.call_within(&routes::STATUS, &(), timeouts.provisioner)?, client))
     };
     // The old connection is broken if the provisioner has restarted.
     let (status, client) = match kept.take().filter(Client::is_current).map(ask) {

@@ -154,7 +154,7 @@ fn describe_erase(ErasePlan { target, removal, .. }: &ErasePlan) -> String {
 }
 
 fn query_progress(client: &mut Client, target: &EraseTarget) -> Result<ControlFlow<String, String>, Failure> {
-    let mut erasures = client.call_within(routes::ERASURES, &(), REQUEST_TIMEOUT)?.into_iter();
+    let mut erasures = client.call_within(&routes::ERASURES, &(), REQUEST_TIMEOUT)?.into_iter();
     let state = erasures.find(|row| row.target.install == target.install).map(|row| row.state);
     if state == Some(EraseState::Ordered) {
         let mut machines = client.get(routes::STATUS)?.machines.into_iter();

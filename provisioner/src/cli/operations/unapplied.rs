@@ -48,7 +48,7 @@ pub(crate) fn of_config(path: &Path, config: &Config, client: &mut Client) -> Op
         return None;
     }
     let mut difference =
-        client.call_within(routes::COMPARE, &Compare { text: config.text.clone() }, LIMIT).ok()?;
+        client.call_within(&routes::COMPARE, &Compare { text: config.text.clone() }, LIMIT).ok()?;
     match list_unapplied_files(path, config, client) {
         Ok(edits) => difference.edits.extend(edits),
         Err(failure) if failure.is_transient() => {}

@@ -182,3 +182,17 @@ fn check_saving(prepare: impl Fn(&std::path::Path)) {
     assert!(link.is_symlink() && facts() == before);
     assert_eq!(directory.path().read_dir().unwrap().count(), 2);
 }
+
+#[test]
+fn a_pulled_file_brings_back_no_key_that_this_host_has_deleted() {
+    for (applied, expected) in [
+        (
+            "[provisioner]\r\napi_port = 1 # old\r\ninterface = 'a'\r\n",
+            "[provisioner]\r\ninterface = 'a'\r\n",
+        ),
+        ("provisioner.interface = 'a'\nprovisioner.user = 'ü'", "provisioner.interface = 'a'\n"),
+        ("provisioner = {user = 'u', interface = 'a', api_port = 1 }", "provisioner = { interface = 'a' }"),
+    ] {
+        assert_eq!(keep_provisioner(applied, "[provisioner]\ninterface = 'a'").unwrap(), expected);
+    }
+}

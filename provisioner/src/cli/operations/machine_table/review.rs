@@ -17,7 +17,7 @@ use crate::machines::proposal::candidate_addresses;
 use crate::machines::proposal::changes::CHANGE_HELP;
 use crate::machines::proposal::plan::{PlannedRow, TablePlan};
 use crate::machines::proposal::table::{MachineTable, Purpose, Row, Source};
-use muster_protocol::inventory::DiskId;
+use muster_protocol::inventory::Disk;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -81,7 +81,7 @@ fn confirm_plan(
     client: &mut Client,
     table: &mut MachineTable,
     plan: TablePlan,
-    confirmed: &mut Vec<(Source, DiskId)>,
+    confirmed: &mut Vec<(Source, Disk)>,
 ) -> Result<Option<AcceptedTable>, Failure> {
     if recall_absent_rows(client, table)? {
         return Ok(None);
@@ -106,12 +106,12 @@ fn confirm_plan(
     Ok(Some(AcceptedTable { plan }))
 }
 
-/// Asks once for each disk with data, however often the table is shown again.
-fn confirm_disk(row: &PlannedRow, confirmed: &mut Vec<(Source, DiskId)>) -> Result<bool, Failure> {
+/// Asks once for each disk with data, however often the table is shown again, unless its contents have changed.
+fn confirm_disk(row: &PlannedRow, confirmed: &mut Vec<(Source, Disk)>) -> Result<bool, Failure> {
     let Some(disk) = row.disk_to_install().filter(|it| !it.is_empty()).map(|it| &it.disk) else {
         return Ok(true);
     };
-    let id = (row.hardware.source.clone(), disk.id.clone());
+    let id = (row.hardware.source.clone(), disk.clone());
     if confirmed.contains(&id) {
         return Ok(true);
     }

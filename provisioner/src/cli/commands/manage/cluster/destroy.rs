@@ -69,11 +69,14 @@ pub(super) fn run(common: &Common, args: &DestroyArgs) -> Result<(), Failure> {
 }
 
 fn confirm_teardown(client: &mut Client, name: &str, args: &DestroyArgs) -> Result<TeardownPlan, Failure> {
+    let needs_answer =
+        |it: &TeardownMachine| matches!(it.state, TeardownState::Unconfirmed | TeardownState::Failed);
     let gather = || {
         let plan = client.get_unless_too_old(routes::TEARDOWN, "destroy a cluster")?;
         let mut terms = describe_teardown(name, &plan, args.abandon);
-        if plan.phase.is_none() {
-            let nodes: Vec<NodeName> = plan.machines.iter().map(|it| it.target.node.clone()).collect();
+        let nodes: Vec<NodeName> =
+            plan.machines.iter().filter(|it| needs_answer(it)).map(|it| it.target.node.clone()).collect();
+        if !nodes.is_empty() {
             terms.append(PodFacts::gather(client, &nodes)?.terms_of_teardown(|node| {
                 let is_adopted = plan
                     .machines
@@ -89,10 +92,8 @@ fn confirm_teardown(client: &mut Client, name: &str, args: &DestroyArgs) -> Resu
         if args.yes && !args.confirm.is_given() {
             return Err(Code::Usage.because("--yes does not destroy a cluster\nhint: --confirm CLUSTER does"));
         }
-        let has_new_partitions = |it: &TeardownMachine| {
-            matches!(it.state, TeardownState::Unconfirmed | TeardownState::Failed)
-                && !list_partitions(&it.target).is_empty()
-        };
+        let has_new_partitions =
+            |it: &TeardownMachine| needs_answer(it) && !list_partitions(&it.target).is_empty();
         if args.confirm.is_given() && plan.machines.iter().any(has_new_partitions) {
             return Err(Code::Usage.because(
                 "--confirm erases no partition that Muster did not create\nhint: save its data, then run this in a terminal, without --confirm",
@@ -163,7 +164,7 @@ fn follow_teardown(
         "the teardown continues\nhint: muster cluster destroy completes it; its option --cancel stops it";
     let mut shown = BTreeMap::new();
     progress::wait(timeout_s, continues, || {
-        plan = match client.call_within(routes::TEARDOWN, &(), REQUEST_TIMEOUT) {
+        plan = match client.call_within(&routes::TEARDOWN, &(), REQUEST_TIMEOUT) {
             Err(failure) if failure.is_transient() => return Ok(Continue(AWAY.into())),
             reply => reply?,
         };

@@ -79,8 +79,8 @@ pub(crate) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
         )));
     }
     client.warm_up = SILENCE;
-    let copies = local_copies(&state, trust.cluster);
-    let gather = || plan_restore(&mut client, &copies, &recovery, args);
+    // Each look needs the present time, or a new snapshot would seem to be from the future.
+    let gather = || plan_restore(&mut client, &local_copies(&state, trust.cluster), &recovery, args);
     let PlannedRestore { order, fetched, .. } = confirm_current(gather, |plan, terms| {
         terms.print();
         if plan.may_repeat_ids {
@@ -89,6 +89,7 @@ pub(crate) fn run(common: &Common, args: &ClusterRestoreArgs) -> Result<(), Fail
         confirm_by_name(&trust.cluster_name, &args.confirm)
     })?;
     client.call(routes::RESTORE, &order)?;
+    let copies = local_copies(&state, trust.cluster);
     copies
         .save(&fetched)
         .context("the restore is ordered, but its snapshot cannot be saved\nhint: repeat this command")?;

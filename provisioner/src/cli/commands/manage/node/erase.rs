@@ -46,7 +46,7 @@ pub(super) fn run(common: &Common, args: &EraseArgs) -> Result<(), Failure> {
     }
     let continues = format!("the erase stays ordered\nhint: muster node erase {key} waits for it again");
     progress::wait(args.timeout, &continues, || {
-        match client.call_within(routes::ERASURES, &(), REQUEST_TIMEOUT) {
+        match client.call_within(&routes::ERASURES, &(), REQUEST_TIMEOUT) {
             Err(failure) if failure.is_transient() => Ok(Continue(format!("{key}: {AWAY}"))),
             rows => evaluate_progress(
                 key,

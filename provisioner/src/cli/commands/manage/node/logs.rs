@@ -193,7 +193,7 @@ impl Node<'_> {
         self.get(path).or_else(|error| {
             // This also updates the roster: the node may be new, or have another key or address.
             let status =
-                Client::new(self.common).and_then(|mut it| it.call_within(routes::STATUS, &(), lan::FULL));
+                Client::new(self.common).and_then(|mut it| it.call_within(&routes::STATUS, &(), lan::FULL));
             let again = if self.credential.roster() == roster { Err(error) } else { self.get(path) };
             again.map_err(|error| Silence { error, machines: status.ok().map(|status| status.machines) })
         })
