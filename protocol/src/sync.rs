@@ -48,6 +48,9 @@ pub struct SyncRequest {
     /// The manifest names logins of registries that this node does not have.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub lacks_logins: bool,
+    /// This server wants to restart k3s for upkeep of its own, such as new certificates.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub wants_restart: bool,
     /// Logins of registries, encrypted by a server for other nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<SealedLogin>,
@@ -80,6 +83,7 @@ impl SyncRequest {
             results: Vec::new(),
             boxes: Vec::new(),
             lacks_logins: false,
+            wants_restart: false,
             logins: Vec::new(),
             backup: None,
             workloads: None,
@@ -115,6 +119,9 @@ pub struct SyncReply {
     /// It is this node's turn to restart k3s with the options of its manifest.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub may_restart_k3s: bool,
+    /// The answer to [`SyncRequest::wants_restart`]. An older provisioner never objects.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub postpones_restart: bool,
     /// The provisioner's port for artifacts, for nodes that hear no beacon or have booted before it changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http_port: Option<u16>,

@@ -105,6 +105,8 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/sync-reply", 1, &sync_reply());
     growing("0.1.0/sync-reply-backup", 1, &SyncReply { backup: Some(backup_offer()), ..sync_reply() });
     growing("0.3.0/sync-reply-restart", 1, &SyncReply { may_restart_k3s: true, ..sync_reply() });
+    growing("0.4.0/sync-request-own-restart", 1, &SyncRequest { wants_restart: true, ..sync_request() });
+    growing("0.4.0/sync-reply-own-restart", 1, &SyncReply { postpones_restart: true, ..sync_reply() });
     growing("0.3.0/sync-reply-http-port", 1, &SyncReply { http_port: Some(7483), ..sync_reply() });
     let current = SyncReply { backup_is_current: Some(true), ..sync_reply() };
     growing("0.1.0/sync-reply-backup-current", 1, &current);

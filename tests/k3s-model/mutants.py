@@ -33,7 +33,7 @@ FAULTS = [
     ("random_requests.an-upgrade-brings-a-failed-option", MACHINES + "held_settings.rs",
      "unproven.change().withhold(&mut declared, Some(&running));", "if !FAULT { @ }"),
     ("random_requests.an-order-outlives-its-reinstall", CORE + "ending.rs", "continued.is_none()", "!FAULT && @"),
-    ("random_requests.a-running-node-loses-its-key", CORE + "reinstall.rs", "if is_dropped", "@ && !FAULT"),
+    ("random_requests.a-running-node-loses-its-key", CORE + "reinstall.rs", "match is_dropped", "@ && !FAULT"),
     ("random_requests.an-old-k3s-gets-new-options", MACHINES + "upgrade_options.rs",
      "is_older(k3s, &it.k3s)", "!FAULT && @"),
     ("random_requests.a-repair-waits-for-a-trial", RULE,
@@ -70,6 +70,7 @@ FAULTS = [
      "if joined(identity, view, joiner)", "@ || FAULT && last != JoinPhase::Begun"),
     ("random_requests.old-data-outlasts-a-restore", NODE + "k3s/gate/restore.rs",
      "saved.fence < restored", "!FAULT && @"),
+    ("random_requests.a-port-move-needs-no-permit", NODE + "run/round.rs", "clearance != Clearance::QuorumRemains", "FAULT || @"),
     ("random_requests.a-removal-names-no-node", CORE + "operators.rs", "|_| row.installed", "@ && !FAULT"),
     ("random_requests.a-teardown-outlives-its-cancel", CORE + "teardown.rs",
      "TeardownRow::delete(self.tx)?;", "if FAULT { return Ok(()); } @"),
@@ -100,6 +101,7 @@ FAULTS = [
     ("without_a_usable_image.found", CORE + "agents.rs", "wait::NO_IMAGE, .. }))", "@ && !FAULT"),
     ("an_abandoned_init_does.found", CLUSTER + "controller/requests.rs",
      "unsaved.next.servers.remove(node);", "if !FAULT { @ }"),
+    ("is_about_to_stop.found", NODE + "run/round.rs", "self.permit_rounds == 0", "FAULT || @"),
     ("forwards_late.found", TRIAL + "mod.rs", "|| self.tries_only_gateway()", "@ && !FAULT"),
 ]
 

@@ -50,8 +50,8 @@ pub(super) fn port_to(ports: &[Port], to: Option<IpAddr>) -> Option<&Port> {
 /// How long the first declared port may take to get a link after it is switched on. 10GBASE-T needs several seconds.
 const LINK_MS: u64 = 8000;
 
-/// Whether the port for the declared address is certain, `up_ms` after the ports were switched on. The installed system
-/// keeps this port until the next boot, so a faster second port must not win by a second.
+/// Whether the port for the declared address is certain, `up_ms` after the ports were switched on. A later move
+/// restarts k3s, so a faster second port must not win by a second.
 pub(super) fn is_port_certain(declared: Option<&manifest::Network>, ports: &[Port], up_ms: u64) -> bool {
     let macs = declared.filter(|network| network.address.is_some()).map(|network| network.macs.as_slice());
     let mut found =

@@ -304,6 +304,7 @@ pub(crate) fn sync_request() -> SyncRequest {
         results: vec![CommandResult { fence: number(14), outcome: Ok("done".into()) }],
         boxes: Vec::new(),
         lacks_logins: false,
+        wants_restart: false,
         logins: Vec::new(),
         backup: None,
         workloads: None,
@@ -314,6 +315,7 @@ pub(crate) fn sync_request() -> SyncRequest {
 pub(crate) fn sync_reply() -> SyncReply {
     SyncReply {
         may_restart_k3s: false,
+        postpones_restart: false,
         workloads: None,
         http_port: None,
         manifest: Some(Signed::by_online(CLUSTER, &online(), &manifest())),

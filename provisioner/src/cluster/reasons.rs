@@ -243,7 +243,7 @@ reasons! {
         OthersUnhealthy(why: Wait) => "{why}" => "repair the other servers first; muster cluster status shows etcd's members{}",
             if *why == Wait::NoReports { NEW_ROUTER_HINT } else { "" };
         OneOfTwoVoters(node: NodeName) => "`{node}` is one of etcd's last two voters, and the other has no quorum without it"
-            => "add a third server first, as muster status explains; to retire the cluster, run muster cluster stop, and erase both disks with another tool";
+            => "add a third server first, as muster status explains; to retire the cluster, run muster cluster destroy";
         NodeStillRuns(node: NodeName) => "`{node}` is still running, so no other machine can take its place"
             => "muster node drain {node}, power it off, and try again";
         NoApi => "{}", Wait::NoApi;

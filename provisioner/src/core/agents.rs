@@ -5,6 +5,7 @@ use super::{Core, CoreError};
 use crate::api::teardown::IN_TEARDOWN;
 use crate::cluster::controller::{Event, ForNode};
 use crate::cluster::evidence::LastReport;
+use crate::cluster::permit::Disruption;
 use crate::config::checked::Os;
 use crate::context::{Now, Requester};
 use crate::machines::admission::{Admission, AdmissionRefusal};
@@ -57,6 +58,7 @@ impl Core {
         }
         self.discovery.note_started(hello);
         if !hello.adopted {
+            self.spare_restored_disk(now, requester, hello)?;
             self.release_identity_if_due(now, requester, hello)?;
         }
         let marker = hello.marker.filter(|marker| marker.cluster == self.cx.trust.cluster);
@@ -202,10 +204,21 @@ impl Core {
         let server = self.write(now, |step| admitted_sync(step, from, request, &name))?;
         let mut reply =
             self.cx.store.write(|tx| self.reply(tx, now, from.fingerprint(), &name, request, server))?;
+        if server && request.wants_restart {
+            reply.postpones_restart = !self.permit_restart(now, &name)?;
+        }
         if server {
             reply.workloads = self.exchange_workloads(now, &name, from.fingerprint(), request)?;
         }
         Ok(reply)
+    }
+
+    /// Returns whether this server may restart k3s now. If so, it holds the permit.
+    fn permit_restart(&mut self, now: Now, name: &NodeName) -> Result<bool, StoreError> {
+        self.write(now, |step| match step.cluster.may_begin(&step.moment()?, name, Disruption::Reboot) {
+            Ok(()) => step.handle(Event::Restarts(name)).map(|()| true),
+            Err(_) => Ok(false),
+        })
     }
 
     fn reply(
@@ -414,7 +427,7 @@ fn admitted_sync(
         step.handle(Event::UpdateFailed { node: name, system: failed.system })?;
     }
     step.follow_later_upgrade(name, &request.status)?;
-    step.end_restored_change(name, request)?;
+    step.end_restored_change(name, |change| request.installed < Some(change.fence))?;
     let results = &request.results;
     let reaches_server = request.status.evidence.balancer == Some(true);
     step.handle(Event::Report { node: name, results, latest, facts: facts.as_ref(), reaches_server })?;

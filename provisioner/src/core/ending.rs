@@ -41,7 +41,9 @@ impl Transaction<'_> {
 
     /// Gives the name back to the machine and disk that had it before the reinstall.
     fn restore_hardware(&mut self, node: &NodeName, former: FormerHardware) -> Result<(), StoreError> {
-        let (applied, at_unix_ms) = (&self.cx.config, self.now.unix_ms);
+        // A teardown ends several reinstalls at once.
+        let applied = self.new_config.clone().unwrap_or_else(|| self.cx.config.clone());
+        let at_unix_ms = self.now.unix_ms;
         if keys::readmit(self.tx, node, former.row)? {
             self.observed.forget(node);
             events::note(self.tx, at_unix_ms, node.as_str(), "its previous key is admitted again", None)?;

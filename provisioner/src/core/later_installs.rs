@@ -6,6 +6,7 @@ use super::Core;
 use super::transaction::Transaction;
 use crate::cluster::controller::Event;
 use crate::cluster::phases::Work;
+use crate::cluster::record::Change;
 use crate::cluster::record::Cluster;
 use crate::cluster::versions::may_follow;
 use crate::config::identity::IdentityChange;
@@ -18,6 +19,7 @@ use crate::status::later_installs::LaterIdentity;
 use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_key};
 use crate::store::{Read, StoreError, events, generation};
 use muster_protocol::etcd::GateRecord;
+use muster_protocol::hello::Hello;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::status::Status;
 use muster_protocol::sync::SyncRequest;
@@ -87,6 +89,20 @@ impl Core {
         Ok(())
     }
 
+    /// Call this before a hello of the boot image is answered.
+    pub(super) fn spare_restored_disk(
+        &mut self,
+        now: Now,
+        from: &Requester,
+        hello: &Hello,
+    ) -> Result<(), StoreError> {
+        let Some(name) = name_of(&self.cx.store.view()?, &from.key)? else { return Ok(()) };
+        let has_data = |change: &Change| {
+            hello.marker.map_or(change.confirmed_disk.is_some(), |it| it.order < change.fence)
+        };
+        self.write(now, |step| step.end_restored_change(&name, has_data))
+    }
+
     fn accept_identity(&mut self, now: Now, change: &IdentityChange) -> Result<(), StoreError> {
         let name = &change.from.name;
         self.write(now, |step| step.handle(Event::ChangeObsolete(name)))?;
@@ -105,15 +121,14 @@ impl Core {
 }
 
 impl Transaction<'_> {
-    /// Ends a reinstall or removal from the backup if its node still runs, because the operator may have cancelled it since.
+    /// Ends a reinstall or removal from the backup if its machine `has_data`, because the operator may have cancelled it since.
     pub(super) fn end_restored_change(
         &mut self,
         name: &NodeName,
-        request: &SyncRequest,
+        has_data: impl Fn(&Change) -> bool,
     ) -> Result<(), StoreError> {
         let Some(change) = self.cluster.record().change_of(name) else { return Ok(()) };
-        let is_in_use = !request.held && request.installed < Some(change.fence);
-        if is_in_use
+        if has_data(change)
             && matches!(change.work, Work::Replace { .. } | Work::Remove { .. })
             && change.fence.generation < generation(self.tx)?
         {
@@ -142,8 +157,7 @@ impl Transaction<'_> {
             return Ok(());
         };
         let saved = std::mem::replace(&mut versions.k3s, k3s.version.clone());
-        let is_later = saved != k3s.version
-            && may_follow(&saved, &k3s.version).and(may_follow(&k3s.version, &config.k3s.version)).is_ok();
+        let is_later = saved != k3s.version && may_follow(&saved, &k3s.version).is_ok();
         if is_later && files(self.tx, config, machine, inventory.arch, &versions)?.is_ok() {
             update(self.tx, name, |row| row.versions = Some(versions))?;
         }

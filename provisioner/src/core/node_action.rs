@@ -13,8 +13,8 @@ use crate::machines::known::{ignores_data_disks, machine_row};
 use crate::machines::orders::{self, newest_order};
 use crate::machines::reinstall::{can_install, lost_disk};
 use crate::status::live::SILENT_MS;
-use crate::store::View;
 use crate::store::rows::OrderState;
+use crate::store::{StoreError, View};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
 use std::iter::successors;
@@ -28,10 +28,15 @@ impl Core {
         ask: &ActOnNode,
     ) -> Result<NodePlan, OperatorError> {
         // A removed machine has no change, and need not be declared.
-        let is_idle =
-            self.cluster.record().change_of(name).is_none() && self.cluster.drain_of(name).is_none();
-        if ask.action == NodeAction::Cancel && !ask.dry_run && is_idle && self.cancel_erase(now, by, name)? {
-            return Ok(NodePlan::default());
+        if ask.action == NodeAction::Cancel
+            && !ask.dry_run
+            && self.is_idle(name)?
+            && self.cancel_erase(now, by, name)?
+        {
+            return Ok(NodePlan {
+                steps: vec!["the order to erase its former disk is withdrawn".into()],
+                ..NodePlan::default()
+            });
         }
         let machine = declared(&self.cx.config, name)?;
         // A shutdown rests on nothing that an old copy of the store could have wrong.
@@ -113,6 +118,17 @@ impl Core {
             plan.steps.extend(step.new_config.is_some().then(|| CancelNote::HasOldHardware.to_string()));
             Ok(NodePlan { command: command.map(|fence| fence.to_string()), cancelled_drain, ..plan })
         })
+    }
+
+    /// Whether the node with this name has nothing that a cancel would end.
+    fn is_idle(&self, name: &NodeName) -> Result<bool, StoreError> {
+        let record = self.cluster.record();
+        let is_due =
+            |(node, rollout): &(NodeName, _)| node == name && !record.pauses.rollouts.contains(rollout);
+        Ok(record.change_of(name).is_none()
+            && self.cluster.drain_of(name).is_none()
+            && record.rollout.queue.iter().all(|next| next.node != *name)
+            && !self.sources().list_due(&self.cx.store.view()?)?.iter().any(is_due))
     }
 
     /// Whether Kubernetes or etcd has it. After a restore from an old backup, they may have nodes that are not admitted.

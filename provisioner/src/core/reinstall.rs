@@ -206,11 +206,12 @@ impl Core {
     ) -> Result<(), OperatorError> {
         let admitted = machine_row(&self.cx.store.view()?, name)?.key();
         let is_dropped = admitted.zip(key).is_some_and(|(old, new)| old != new);
-        match self.observed.recent_status(name, now, WORKER_FRESH_MS) {
-            Some(status) if is_dropped && status.is_of_a_node() => {
-                Err(Refusal::NodeStillRuns(name.clone()).into())
-            }
-            Some(_) | None => Ok(()),
+        // Right after the provisioner's start, a running node has not reported yet.
+        let is_unheard = now.mono_ms < WORKER_FRESH_MS && self.observed.live(name).is_none();
+        match is_dropped && (is_unheard || self.observed.recent_status(name, now, WORKER_FRESH_MS).is_some())
+        {
+            true => Err(Refusal::NodeStillRuns(name.clone()).into()),
+            false => Ok(()),
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) fn check_erasures(view: &impl Read) -> Result<Vec<Condition>, StoreEr
         };
         let outcome = if state.is_open() { "is not done yet" } else { "has failed" };
         let message = format!("the erase of the removed {name}, disk {}, {outcome}", target.disk);
-        let when = admitted.map_or("", |_| " while its successor has no change or drain");
+        let when = admitted.map_or("", |_| " while its successor has no change, drain or rollout");
         let hint = format!("{next}; muster node cancel {name} withdraws the order{when}");
         found.push(ConditionCode::EraseUnfinished.because(message).with_hint(hint));
     }

@@ -8,6 +8,7 @@ use anyhow::Context;
 use muster_protocol::ids::Mac;
 use muster_protocol::inventory::Nic;
 use muster_protocol::networkd::{BOOT_PORT_FILE, DIRECTORY, netdev_name};
+use std::collections::BTreeSet;
 
 /// The NICs with these MAC addresses, without those that a network file of the owner configures. Switches on those that
 /// have appeared after PID 1, because they would never detect a link.
@@ -25,8 +26,13 @@ pub(crate) async fn find_free_ports(root: &Root, macs: &[Mac]) -> Vec<Nic> {
     ports
 }
 
-/// After an error, this can be repeated with the same port or another of `ports`.
-pub(crate) async fn move_boot_port(root: &Root, to: &Nic, ports: &[Nic]) -> anyhow::Result<()> {
+/// After an error, this can be repeated with the same port or another of `ports`. `left` had the address before.
+pub(crate) async fn move_boot_port(
+    root: &Root,
+    to: &Nic,
+    ports: &[Nic],
+    left: &BTreeSet<Mac>,
+) -> anyhow::Result<()> {
     let path = format!("{DIRECTORY}/{BOOT_PORT_FILE}");
     let unit = String::from_utf8(root.read(&path)?.unwrap_or_default())?;
     let old =
@@ -43,7 +49,9 @@ pub(crate) async fn move_boot_port(root: &Root, to: &Nic, ports: &[Nic]) -> anyh
     }
     run_tool(root, "networkctl", &["reload"]).await?;
     // systemd-networkd leaves the addresses that PID 1 or keepalived have set, and their routes would win.
-    for port in ports.iter().filter(|port| port.mac != to.mac && old.ends_with(&port.mac.to_string())) {
+    for port in ports.iter().filter(|port| {
+        port.mac != to.mac && (left.contains(&port.mac) || old.ends_with(&port.mac.to_string()))
+    }) {
         run_tool(root, "ip", &["-4", "address", "flush", "dev", &port.name]).await?;
     }
     run_tool(root, "networkctl", &["reconfigure", &to.name]).await.map(drop)

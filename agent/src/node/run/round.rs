@@ -28,6 +28,7 @@ use muster_protocol::quorum::stop::{
     Clearance, K3sProcess, QuorumView, StopPurpose, StopRefusal, VoteWatch, may_stop,
 };
 use muster_protocol::status::{KataSeen, State, Status};
+use muster_protocol::sync::{SyncReply, SyncRequest};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -39,6 +40,11 @@ const DAY_MS: u64 = 86_400_000;
 const RENEW_WITHOUT_CLOCK_S: u64 = 70 * 86_400;
 /// In their last week, a short pause of the API is better than their expiry.
 const RENEW_WITHOUT_QUORUM_S: u64 = 7 * 86_400;
+/// After so many rounds without a reply, a server no longer waits for the provisioner's permit to restart. Any stop
+/// that was ordered before is over by then.
+const PERMIT_ROUNDS: u8 = 100;
+/// One event can give several servers a reason to restart. Each has a turn of this length, and begins in its first third.
+const REPAIR_TURN_S: u64 = 45;
 /// The pause between rounds while the node is changing.
 const WORKING: Duration = Duration::from_secs(1);
 /// Servers report more often,
@@ -174,6 +180,10 @@ pub struct Memory {
     pub(super) address_restarts: Restarts,
     pub tokens_complete: bool,
     pub wants_grant: bool,
+    /// This server asks the provisioner whether it may restart k3s for a reason of its own.
+    pub wants_restart: bool,
+    /// For how many more rounds it waits for that permit.
+    pub(super) permit_rounds: u8,
     /// Other members no longer list this server, but its datastore still belongs to a member.
     pub is_removed: bool,
     pub(super) quorum: QuorumWatch,
@@ -188,6 +198,8 @@ pub struct Memory {
 /// Decides the actions of one round, in the order in which they are carried out.
 pub fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms: u64) -> Vec<Action> {
     let mut actions = Vec::new();
+    memory.wants_restart = false;
+    memory.permit_rounds = memory.permit_rounds.saturating_sub(1);
     let restart =
         |purpose, why| may_stop(&seen.quorum_view(local), purpose).map(|it| Action::RestartK3s(it, why));
     if is_old(&local.saved, local.restored) {
@@ -225,9 +237,10 @@ pub fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms: u64) -
         actions.push(Action::RemoveGrant);
     }
 
-    if is_active && let Some(purpose) = find_due_renewal(seen, now_ms) {
-        actions.extend(restart(purpose, "to renew its certificates"));
-    }
+    let purpose = find_due_renewal(seen, now_ms).filter(|_| is_active);
+    let renewal = purpose.and_then(|purpose| restart(purpose, "to renew its certificates").ok());
+    let needs_permit = purpose == Some(StopPurpose::Routine) && local.manifest.get().role == Role::Server;
+    actions.extend(renewal.filter(|_| !needs_permit || memory.ask_to_restart()));
     if memory.address_restarts.is_due(needs_new_node_ip(local, seen), now_ms) {
         actions.extend(restart(StopPurpose::Change, "because the node's address has changed"));
     }
@@ -257,6 +270,23 @@ pub fn next(local: &LocalState, seen: &Seen, memory: &mut Memory, now_ms: u64) -
         actions.push(Action::Joined { started_ms });
     }
     actions
+}
+
+/// Whether k3s may restart now for a repair that nobody has ordered. Call this after [`next`].
+pub fn may_restart_for_repair(
+    local: &LocalState,
+    seen: &Seen,
+    memory: &mut Memory,
+    unix_s: u64,
+) -> Option<Clearance> {
+    let manifest = local.manifest.get();
+    let servers = &manifest.k3s.servers;
+    let is_turn = servers.iter().position(|(name, _)| *name == manifest.node).is_none_or(|place| {
+        unix_s / REPAIR_TURN_S % servers.len() as u64 == place as u64
+            && unix_s % REPAIR_TURN_S < REPAIR_TURN_S / 3
+    });
+    let clearance = seen.may_stop_for_change(local).ok().filter(|_| !seen.is_in_command)?;
+    (clearance != Clearance::QuorumRemains || is_turn && memory.ask_to_restart()).then_some(clearance)
 }
 
 /// A k3s with a wrong address may never finish starting, so it restarts then, too. A server never does: its address is
@@ -309,6 +339,18 @@ fn membership(
 }
 
 impl Memory {
+    /// Asks for the provisioner's permit with this round's report. Returns whether the wait for it is over.
+    fn ask_to_restart(&mut self) -> bool {
+        self.wants_restart = true;
+        self.permit_rounds == 0
+    }
+
+    pub fn note_reply(&mut self, request: &SyncRequest, reply: &SyncReply) {
+        self.acknowledged = request.server.as_ref().map(|server| server.record.clone());
+        self.permit_rounds =
+            if request.wants_restart && !reply.postpones_restart { 0 } else { PERMIT_ROUNDS };
+    }
+
     /// Notes how the installation of the current manifest's files ended. Returns a line for the console.
     pub(super) fn installed(&mut self, done: &Result<Prepared, PrepareError>, now_ms: u64) -> Option<String> {
         match done {

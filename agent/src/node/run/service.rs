@@ -245,6 +245,7 @@ impl Service {
             for action in round::next(&node.local, &node.seen, &mut node.memory, now_ms) {
                 actions::carry_out(action, node, &mut self.installer, artifacts, now_ms).await;
             }
+            self.port_watch.restart_k3s_on_new_port(node).await;
         }
         let wanted = node.seen.has_grant.then(|| node.local.missing_snapshot(&node.root)).flatten();
         self.granted_snapshot.fetch(&node.root, wanted, artifacts, &mut node.memory.problems).await;
@@ -325,7 +326,7 @@ impl Service {
         if was_unreachable || self.uplink.artifacts() != former_artifacts {
             node.memory.retry_now();
         }
-        node.memory.acknowledged = request.server.map(|server| server.record);
+        node.memory.note_reply(&request, &reply);
         node.memory.pause = Some(Duration::from_millis(reply.next_ms.into()));
         node.seen.node_elsewhere = reply.node.clone().or(node.seen.node_elsewhere.take());
         self.commands.acknowledge(&request.results, &reply.commands, &node.local.trust);

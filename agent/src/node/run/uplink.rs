@@ -177,6 +177,7 @@ impl Uplink {
             results,
             workloads,
             boxes: sealed_tokens,
+            wants_restart: memory.wants_restart,
             lacks_logins: registries.lacking().is_ok_and(|lacking| !lacking.is_empty()),
             logins,
             backup: Some(backup.unwrap_or_default()),

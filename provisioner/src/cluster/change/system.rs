@@ -15,8 +15,7 @@ use crate::cluster::reasons::{NotBack, Wait};
 use crate::cluster::record::{Change, Cluster, FellBack, Queued, Record};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::NodeName;
-use muster_protocol::system::SystemId;
-use muster_protocol::system::{OtherState, SystemsSeen};
+use muster_protocol::system::{OtherState, SystemId, SystemsSeen};
 
 /// Takes the nodes out of the rollout that are done or have gone back. `is_declared` tells which ones `cluster.toml` has.
 pub fn tidy(

@@ -65,6 +65,8 @@ pub enum Event<'a> {
     ChangeObsolete(&'a NodeName),
     /// This node has rolled back an OS update. Its change may have ended before, for the repair of another server.
     UpdateFailed { node: &'a NodeName, system: SystemId },
+    /// This server has got the permit to restart k3s by itself.
+    Restarts(&'a NodeName),
     /// A second has passed: it is decided what comes next.
     Tick(&'a Facts),
 }
@@ -126,6 +128,7 @@ impl Controller {
             Event::ReachedInstaller(node) => answers::note_installer(&mut unsaved.next.record, node),
             Event::NewKey(node) => drop(unsaved.next.servers.remove(node)),
             Event::ReinstallConfirmed { node, disk, force } => {
+                unsaved.confirm_restored(node);
                 for change in unsaved.next.record.changes_mut().filter(|change| change.node == *node) {
                     change.confirmed_disk = disk;
                     change.force |= force;
@@ -148,6 +151,9 @@ impl Controller {
             Event::ChangeObsolete(node) => drop(unsaved.end_change(moment, node)),
             Event::UpdateFailed { node, system } => {
                 system::note_failure(&mut unsaved.next.record, node, system)
+            }
+            Event::Restarts(node) => {
+                holders::note_own_restart(&mut unsaved.next.record, &mut unsaved.next.timers, node)
             }
             Event::Tick(facts) => unsaved.decide(moment, facts),
         }

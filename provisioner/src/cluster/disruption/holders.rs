@@ -79,6 +79,14 @@ pub fn note_power_cut(record: &mut Record, timers: &mut PermitTimers, node: &Nod
     timers.ordered_at.remove(node);
 }
 
+/// A server restarts k3s by itself, in its next round.
+pub fn note_own_restart(record: &mut Record, timers: &mut PermitTimers, node: &NodeName) {
+    let stop =
+        OrderedStop { reason: Disruption::Reboot, boot: None, command: None, within_s: REPORT_DELAY_S };
+    record.stops.entry(node.clone()).or_insert(stop);
+    timers.ordered_at.remove(node);
+}
+
 /// Notes a result, also of a command that was withdrawn. Returns the versions that the node has switched to.
 pub fn note_result(
     record: &mut Record,

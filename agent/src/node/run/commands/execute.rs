@@ -19,7 +19,7 @@ use std::path::Path;
 use tokio::sync::watch;
 
 /// The only add-ons that may be applied.
-/// With any other, the provisioner could make itself an admin of the cluster.
+/// The owner's own files arrive as jobs: see `workloads`.
 const ADDONS: [(&str, &str); 4] = [
     ("runtimeclass-kata-alias", include_str!("../../../../../images/addons/runtimeclass-kata-alias.yaml")),
     ("runtimeclass-kata", include_str!("../../../../../images/addons/runtimeclass-kata.yaml")),

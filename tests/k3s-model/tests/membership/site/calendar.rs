@@ -13,6 +13,10 @@ const TURNS: usize = 13;
 impl Site {
     pub(super) fn pass_days(&mut self, days: u64) {
         self.run_until(300, |site| site.turn == 0 && site.is_quiet());
+        self.skip_days(days);
+    }
+
+    pub(crate) fn skip_days(&mut self, days: u64) {
         let end = self.service.clock().unix() + days * DAY_S;
         // The others restart by themselves, are stopped on purpose, or have timers that a jump would falsify.
         let is_steady = |node: &&Node| node.has_kubelet() && !node.is_on_trial();
@@ -28,7 +32,7 @@ impl Site {
             for _ in 0..TURNS {
                 self.jump_to((self.service.clock().unix() + 1).next_multiple_of(TURN_S));
                 let stops = self.witness.stopped.len();
-                self.run_for(6);
+                self.run_for(7);
                 self.run_for(if self.witness.stopped.len() > stops { 30 } else { 0 });
             }
         }

@@ -29,6 +29,8 @@ pub(crate) enum Fault {
     CutFromProvisioner(usize),
     /// The machines with these bits reach only each other.
     Split(u8),
+    /// One of two switches dies, so all addresses move to the second ports.
+    MovePorts,
     SlowStops {
         seconds: u64,
     },
@@ -96,6 +98,9 @@ impl Site {
             Fault::HangKubelet(at) => self.disturb(at, |run| run.has_hung_kubelet = true),
             Fault::FailProbe(at) => self.disturb(at, |run| run.fails_next_probe = true),
             Fault::LoseReply(at) => self.disturb(at, |run| run.uplink.loses_next_reply = true),
+            Fault::MovePorts => {
+                (0..count).for_each(|at| self.disturb(at, |run| run.is_k3s_on_old_port = true))
+            }
             Fault::FlakyProbes => self.faults.has_flaky_probes = true,
             Fault::LossyNetwork => self.faults.is_lossy = true,
             Fault::CutFromPeers(at) => self.machines[at % count].is_cut_from_peers = true,
@@ -132,6 +137,7 @@ impl Site {
             Fault::EndAll => self.end_faults(),
         }
         self.connect_machines();
+        self.note_votes();
     }
 
     fn disturb(&mut self, at: usize, fault: impl FnOnce(&mut Run)) {

@@ -103,6 +103,15 @@ impl Site {
         is_near(&node) && self.nodes.iter().filter(is_near).count() >= quorum(self.count_voters())
     }
 
+    /// Call this also when a cable returns, because a node may act on that within the same second.
+    pub(super) fn note_votes(&mut self) {
+        for (id, node) in self.nodes.iter().enumerate() {
+            if self.votes(node) && !self.is_about_to_stop(node) {
+                self.witness.voted_at.insert(id, self.now);
+            }
+        }
+    }
+
     /// Call this once a second.
     pub(super) fn watch(&mut self, events: &[Event]) {
         if self.world.count_clusters() > 1 + self.witness.ordered_clusters {
@@ -113,10 +122,8 @@ impl Site {
                 self.log(format!("{} is a voter", member.name.as_deref().unwrap_or_default()));
             }
         }
+        self.note_votes();
         for (id, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.run.is_on) {
-            if self.votes(node) && !self.is_about_to_stop(node) {
-                self.witness.voted_at.insert(id, self.now);
-            }
             if self.world.health(node.slot).is_some_and(|it| it.healthy) {
                 self.witness.quorum_at = self.now;
             }
@@ -141,7 +148,15 @@ impl Site {
     /// An operator who unlocks, or goes on without a server, vouches that it will not continue.
     fn check_joins(&mut self) {
         let is_counted = |node: &&Node| {
-            self.is_joining(node) && !self.is_given_up(node) && !self.owner.excepted.contains(node.name())
+            // A recovery leaves a learner behind in the old cluster.
+            let is_left_behind = self.world.health(node.slot).is_some()
+                && self.world.membership(node.slot).is_some_and(|(cluster, member)| {
+                    cluster < self.world.count_clusters() || member.is_none()
+                });
+            !is_left_behind
+                && self.is_joining(node)
+                && !self.is_given_up(node)
+                && !self.owner.excepted.contains(node.name())
         };
         let joining: Vec<_> = self.nodes.iter().filter(is_counted).collect();
         if let [one, other, ..] = *joining

@@ -103,3 +103,41 @@ fn a_switch_that_forwards_late_does_not_revert_a_correct_gateway() {
     let edit = Edit { key: "network/gateway", place: 0, removes: false };
     check(Shape::new(3, 0), &[Ask(edit), Wait(10), Suffer(Blackout { switch_s: 240, has_links: true })]);
 }
+
+#[test]
+fn a_server_does_not_renew_its_certificates_while_another_one_is_about_to_stop() {
+    let mut site = Site::install(Shape::new(3, 0));
+    site.inject(SlowStops { seconds: 200 });
+    site.request(Node(NodeAction::Reboot, 2)).unwrap();
+    site.run_for(5);
+    site.skip_days(270);
+    assert!(site.witness.violation.is_none(), "{}", site.describe());
+}
+
+#[test]
+fn a_cancelled_teardown_gives_both_replaced_workers_their_machines_back() {
+    let mut site = Site::install(Shape::new(1, 2));
+    (0..3).for_each(|at| site.switch_off(at));
+    site.run_for(20);
+    [NewPc(1), NewPc(2), Destroy, CancelDestroy].into_iter().for_each(|it| site.request(it).unwrap());
+    assert_eq!([site.holder(1), site.holder(2)], [1, 2]);
+}
+
+#[test]
+fn a_worker_keeps_its_key_while_the_provisioner_has_yet_to_hear_it() {
+    let mut site = Site::install(Shape::new(1, 1));
+    [CutFromProvisioner(1), RestartProvisioner].into_iter().for_each(|fault| site.inject(fault));
+    assert!(site.request(NewPc(1)).unwrap_err().contains("still running"));
+}
+
+#[test]
+fn a_cancel_ends_an_os_update_before_the_erase_of_a_former_machine() {
+    let mut site = Site::install(Shape::new(1, 1));
+    [Suffer(PowerOff(1)), Wait(20), Ask(NewPc(1)), Wait(150), Suffer(PowerOn(1)), Wait(20)]
+        .into_iter()
+        .for_each(|step| site.take(step));
+    [EraseRetired, UpdateOs { is_bad: false }, Node(Cancel, 1)]
+        .into_iter()
+        .for_each(|it| site.request(it).unwrap());
+    assert!(site.service.record().rollout.queue.is_empty());
+}

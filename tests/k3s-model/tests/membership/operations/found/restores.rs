@@ -194,3 +194,11 @@ fn a_restore_spares_such_a_node_even_if_it_is_not_ready() {
         &[&cancelled[..], &[Suffer(HangKubelet(1)), Wait(60), Ask(RestoreProvisioner)]].concat(),
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_spares_such_a_node_if_it_boots_first() {
+    let cancelled =
+        [Suffer(PowerOff(1)), Ask(Reinstall(1)), Wait(120), Ask(SaveBackup), Ask(Node(Cancel, 1))];
+    check(Shape::new(1, 1), &[&cancelled[..], &[Ask(RestoreProvisioner)]].concat());
+}

@@ -109,6 +109,7 @@ pub(super) struct Run {
     pub(super) has_fatal_network: bool,
     pub(super) has_hung_kubelet: bool,
     pub(super) fails_next_probe: bool,
+    pub(super) is_k3s_on_old_port: bool,
 }
 
 impl Node {

@@ -42,6 +42,13 @@ impl Site {
         }
         let unix_s = self.unix_s(at);
         let node = &mut self.nodes[id];
+        if node.run.is_k3s_on_old_port
+            && node.run.unit.runs()
+            && round::may_restart_for_repair(&node.local, &node.run.seen, &mut node.run.memory, unix_s)
+                .is_some()
+        {
+            node.run.restarts_k3s = Some("its address is on another port");
+        }
         let mut status =
             health::status(&node.info, &node.local, &node.run.seen, &mut node.run.memory, uptime_ms, unix_s);
         node.run.memory.was_ready |= status.state == State::Ready;

@@ -162,6 +162,7 @@ impl Site {
         if fails {
             return;
         }
+        node.run.is_k3s_on_old_port = false;
         node.run.unit = Unit::Starting;
         let lasting = node.certificates_end.filter(|end| *end > unix_s + 120 * DAY_S);
         node.certificates_end = lasting.or(Some(unix_s + 365 * DAY_S));

@@ -88,6 +88,7 @@ impl Site {
             installed: node.info.boot.order,
             server,
             wants_grant: run.memory.wants_grant,
+            wants_restart: run.memory.wants_restart,
             held: run.seen.is_held && run.seen.unit.is_down(),
             prepared: run.memory.has_files.then(|| node.manifest().versions()),
             results: run.log.results(),
@@ -128,7 +129,7 @@ impl Site {
             run.uplink.clock_offset_ms = Some(*offset_s * -1000);
         }
         *has_token |= self.world.count_clusters() > 0;
-        run.memory.acknowledged = request.server.as_ref().map(|server| server.record.clone());
+        run.memory.note_reply(&request, &reply);
         run.seen.node_elsewhere = reply.node.clone().or(run.seen.node_elsewhere.take());
         if !request.results.is_empty() {
             run.log.forget_reported(&request.results, &fences(&reply.commands, &TRUST));

@@ -106,6 +106,8 @@ impl Site {
             return None;
         } else if says("muster apply with the newest file") || says("muster apply on the host") {
             return Some(self.apply(|_| {}));
+        } else if says("raise `version`") {
+            return Some(self.send_request(Request::Upgrade));
         } else if says("declare it so") {
             return Some(self.declare_installs());
         } else if says("for another machine") {

@@ -135,7 +135,7 @@ impl Site {
         let is_heard = |node: &Node| {
             Some(node.key.fingerprint()) == admitted
                 && node.run.is_working
-                && node.run.uplink.answered_at > Some(self.service.started_at)
+                && node.run.uplink.answered_at.is_some()
                 && node.run.uplink.is_answering
         };
         let is_running = self.nodes.iter().any(is_heard);

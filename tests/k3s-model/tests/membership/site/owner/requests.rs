@@ -258,7 +258,13 @@ impl Site {
         match (action, &self.machines[at].power) {
             (NodeAction::Reinstall, _) => self.confirm_install_of(place),
             (NodeAction::Cancel, _) if doing.is_some() || plan.cancelled_drain.is_none() => {
-                self.withdraw(place, doing)
+                let is_queued = self.service.record().rollout.queue.iter().any(|next| next.node == name);
+                if is_queued && doing.is_none() {
+                    self.violate(format!("an OS update outlives its cancel: {name}"));
+                }
+                if doing.is_some() || plan.steps.iter().any(|it| it.contains("erase")) {
+                    self.withdraw(place, doing);
+                }
             }
             (NodeAction::CutPower, &Power::Node(id)) => {
                 self.check_stop(id, "a power cut");
