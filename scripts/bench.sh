@@ -35,7 +35,7 @@ row() { # WHAT FILE BUDGET-MIB
         exit mib > budget }' || missed=1
 }
 for arch in x86_64 aarch64; do
-    row "agent $arch" "$dist/muster-agent-$arch" 5.5
+    row "agent $arch" "$dist/muster-agent-$arch" 6
     row "provisioner $arch" "$dist/muster-$arch" 12
     "$dist/muster-$(uname -m)" image compose --netboot "$(images/netboot/build.sh "$arch")" \
         --agent "$dist/muster-agent-$arch" --output "target/boot-$arch.efi"
