@@ -115,7 +115,15 @@ impl TrialRunner {
                 wanted.copy_group(SettingsGroup::K3s, &self.trials.wanted);
             }
             self.trials.receive(wanted, &facts);
+            let was_open = self.trials.is_open(SettingsGroup::K3s);
             self.trials.retry(signed.settings.retry_before, &facts);
+            // k3s has started since this manifest arrived, but still with the reverted settings.
+            if !was_open
+                && self.trials.is_open(SettingsGroup::K3s)
+                && !self.trials.is_pending(SettingsGroup::K3s, &facts)
+            {
+                self.revert.begin(node);
+            }
             self.received = Some(facts.manifest);
             if !node.local().saved.started && self.trials.is_pending(SettingsGroup::K3s, &facts) {
                 self.trials.confirm(SettingsGroup::K3s);
@@ -156,8 +164,9 @@ impl TrialRunner {
         }
         let is_recorded = self.is_recorded();
         for (group, clock) in SettingsGroup::ALL.into_iter().zip(&mut self.clocks) {
+            let has_lost_lan = group == SettingsGroup::Host && matches!(facts.lan, Some(Err(_)));
             // k3s was stopped on purpose, or the settings are not in effect yet.
-            if node.seen().is_held
+            if node.seen().is_held && !has_lost_lan
                 || !is_recorded
                 || group == SettingsGroup::Host && self.network.awaits_baseline
             {
