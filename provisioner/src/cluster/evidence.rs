@@ -5,11 +5,11 @@
 use super::permit::PermitTimers;
 use super::reasons::{Refusal, Wait};
 use crate::store::rows::Commands;
-use muster_protocol::etcd::{ClusterIdentity, EtcdMember, OwnMember, ServerReport};
+use muster_protocol::etcd::{ClusterIdentity, EtcdMember, GateRecord, OwnMember, ServerReport};
 use muster_protocol::ids::{InstanceId, NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::manifest::Versions;
-use muster_protocol::quorum::QuorumWatch;
+use muster_protocol::quorum::{LOST_MS, QuorumWatch};
 use muster_protocol::system::SystemsSeen;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -48,11 +48,18 @@ pub struct LastReport {
     pub systems: Option<SystemsSeen>,
     /// The order under which its disk was installed; zero on a machine that keeps its own system.
     pub installation: Number,
+    /// That install has a former name, role or address, and never joins.
+    pub is_former: bool,
     /// The highest fence this node has accepted.
     pub seen_fence: Number,
 }
 
 impl LastReport {
+    /// Whether it has used a grant to join, or has one that it can use.
+    pub fn is_joining(&self) -> bool {
+        matches!(self.report.record, GateRecord::Joining { .. }) || self.report.granted.is_some()
+    }
+
     /// For a server. One probe without an answer is not enough: k3s must not be running either.
     pub fn is_etcd_down(&self) -> bool {
         self.report.own.is_none() && self.report.unit != "active"
@@ -196,6 +203,13 @@ pub fn others(
 ) -> Result<Others, Wait> {
     other_cluster(view, identity)?;
     let members = lists(view, Some(without))?;
+    // The list of a server from before a restore says nothing about this cluster.
+    let is_foreign = |own: &OwnMember| own.members.is_ok() && own.identity.is_some_and(|it| it != identity);
+    if let Some(other) =
+        view.declared.iter().find(|it| *it != without && own_member(view, it).is_ok_and(is_foreign))
+    {
+        return Err(Wait::InOtherCluster(other.name.clone()));
+    }
     let mut found: Vec<(&DeclaredServer, Option<u64>)> = Vec::new();
     let mut voting = Vec::new();
     for server in view.declared.iter().filter(|server| server.name != without.name) {
@@ -252,9 +266,8 @@ fn no_list(view: &ClusterView<'_>) -> Wait {
     if fresh.peek().is_none() {
         return Wait::NoReports;
     }
-    if view.now_ms >= muster_protocol::quorum::LOST_MS
-        && view.reports.values().all(|it| it.wants_grant && it.report.data.is_empty())
-    {
+    let mut recent = view.reports.values().filter(|it| view.now_ms.saturating_sub(it.at_ms) < LOST_MS);
+    if view.now_ms >= LOST_MS && recent.all(|it| it.report.data.is_empty() && it.report.own.is_none()) {
         return Wait::NoData;
     }
     match fresh.any(|latest| latest.report.own.as_ref().is_some_and(|own| own.leader.is_some())) {

@@ -270,6 +270,7 @@ mod tests {
             prepared: None,
             systems: None,
             installation: Number::default(),
+            is_former: false,
             seen_fence: Number::default(),
         };
         let reports = BTreeMap::from([(name("s1"), latest.into())]);

@@ -47,6 +47,7 @@ pub fn decide(record: &Record, view: &ClusterView<'_>, numbers: &mut Numbers) ->
     if let (Cluster::Up { .. }, Some(restore)) = (&next.cluster, &mut next.restore) {
         restore.order = None;
     }
+    ask_to_confirm_recovery(record, view, &mut decision);
     keep_stopped(record, view, &mut decision);
     let stopped = view.declared.iter().filter_map(|server| Some((&server.name, view.fresh(&server.name)?)));
     release(record, stopped, &mut decision);
@@ -66,7 +67,8 @@ pub fn decide_workers(
 ) {
     let mut left = Vec::new();
     for mut change in std::mem::take(&mut record.workers) {
-        let last = reports.get(&change.node).map(Arc::as_ref);
+        // A promoted worker reports as a server while it waits for the lock.
+        let last = reports.get(&change.node).or_else(|| view.reports.get(&change.node)).map(Arc::as_ref);
         let Step { work, next } = match &change.work {
             Work::Upgrade { phase, .. } | Work::System { phase, .. } => {
                 upgrade::next_worker(&change, *phase, view, last)
@@ -112,6 +114,20 @@ fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision
         decision.wait(&server.name, Wait::HasOldData(server.name.clone()));
         if !latest.held {
             decision.commands.push((server.name.clone(), Action::StopK3s));
+        }
+    }
+}
+
+/// `muster-agent recover` names the next command only once, and nothing can be repaired without it.
+fn ask_to_confirm_recovery(record: &Record, view: &ClusterView<'_>, decision: &mut Decision) {
+    let Cluster::Up { identity: known } = record.cluster else { return };
+    for name in view.declared.iter().map(|server| &server.name) {
+        let identity = view.fresh(name).and_then(|latest| latest.report.own.as_ref()?.identity);
+        let is_new = identity.is_some_and(|it| {
+            it != known && it.ca == known.ca && !restore::etcd_ids(record, view).used.contains(&it.cluster_id)
+        });
+        if is_new && recovered(record, view, name).is_ok() {
+            decision.wait(name, Wait::RecoveryUnconfirmed(name.clone()));
         }
     }
 }

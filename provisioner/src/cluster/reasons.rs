@@ -6,6 +6,7 @@ use crate::api::spelling::counted;
 use crate::config::checked::Topology;
 use muster_protocol::agent_error::AgentError;
 use muster_protocol::hint::Hinted;
+use muster_protocol::ids::Role;
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::manifest::Versions;
 use std::fmt;
@@ -84,7 +85,7 @@ reasons! {
             => "start the other servers; if they are permanently lost, run muster-agent recover on a surviving server";
         NoReports => "no server has reported for 5 s" => "check that they are powered on and that the network is up{NEW_ROUTER_HINT}";
         NoData => "no server that reports has the cluster's data"
-            => "start the other servers; only if the disks of all servers are lost, muster cluster restore --recovery-key FILE";
+            => "start the other servers; only if the disks of all servers are lost, muster cluster restore --recovery-key FILE; if there is no snapshot either, muster cluster init --abandon NAME";
         NoMemberList => "etcd lists no members at the moment" => "wait a minute";
         NoLeader => "etcd has no leader at the moment" => "wait a minute, and power on any servers that are off";
         ListsDiffer(one: NodeName, other: NodeName) => "{one} and {other} disagree about etcd's members";
@@ -192,6 +193,8 @@ reasons! {
 
         // After all servers were lost.
         RestoreBegins(first: NodeName) => "waiting for {first} to start from the snapshot";
+        RestoreOnFormerInstall => "it cannot start from the snapshot before its reinstall"
+            => "repeat muster cluster restore with --first and another server";
         RestoreOtherKey => "the snapshot's keys are encrypted for its previous key" => "run muster cluster restore again";
         K3sBehind(has: String, wanted: String, between: String) => "it has k3s {has}, and an upgrade to {wanted} would skip {between}"
             => "set `version` in [k3s] of cluster.toml to a release of {between}, then muster fetch and muster apply";
@@ -207,7 +210,7 @@ reasons! {
         NeverReported(node: NodeName, uptime_ms: u64) => "{node} has not answered" => "{}", no_report_hint(node, *uptime_ms);
         HasData(node: NodeName) => "{node} already holds k3s data";
         StartedBefore(node: NodeName) => "{node} has already been started for a cluster";
-        HasGrant(node: NodeName) => "{node} has an unused permission to start k3s";
+        HasGrant(node: NodeName) => "{node} has an unused permission to start k3s" => "if this persists, muster node reboot {node}";
         RunsK3s(node: NodeName) => "k3s is running on {node}";
         SeesCluster(node: NodeName, at: Ipv4Addr) => "{node} sees a cluster at {at}";
     }
@@ -255,6 +258,8 @@ reasons! {
         // A new name, role or address.
         NeedsReinstall(node: NodeName, what: String) => "only a reinstall can give `{node}` {what}"
             => "muster node reinstall {node} lists the data that is lost, and applies this file";
+        RunsAsOther(node: NodeName, role: Role, other: NodeName) => "`{node}` was reinstalled as the {role} `{other}` after the provisioner's backup"
+            => "declare it so in cluster.toml, run muster apply, and try again";
         AddressHeld(node: NodeName, address: Ipv4Addr) => "`{node}` uses {address} until it is reinstalled"
             => "choose another address in cluster.toml";
         OnlyServerIdentity(node: NodeName, what: String)

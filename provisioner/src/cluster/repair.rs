@@ -3,7 +3,7 @@
 use super::change::init::blank;
 use super::evidence::DeclaredServer;
 use super::evidence::{ClusterView, SILENT_MS, check_is_server, is_same};
-use super::reasons::Refusal;
+use super::reasons::{NotBlank, Refusal};
 use super::record::{Cluster, Record};
 use super::restore::etcd_ids;
 use muster_protocol::etcd::GateRecord;
@@ -30,7 +30,9 @@ pub fn without(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
 pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
     check_is_server(view, name)?;
     let may_have_joined = |other: &DeclaredServer| {
-        other.name != *name && (view.fresh(&other.name).is_none() || blank(view, other).is_err())
+        other.name != *name
+            && (view.fresh(&other.name).is_none()
+                || !matches!(blank(view, other), Ok(()) | Err(NotBlank::HasGrant(_))))
     };
     match &record.cluster {
         Cluster::Up { .. } if view.declared.iter().any(may_have_joined) => {

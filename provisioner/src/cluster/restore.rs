@@ -5,13 +5,13 @@
 
 use super::change::init;
 use super::decision::{Decision, Numbers};
-use super::evidence::{ClusterView, LastReport, SILENT_MS, agreed, check_is_server};
+use super::evidence::{ClusterView, SILENT_MS, agreed, check_is_server};
 use super::reachable;
 use super::reasons::{Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
 use crate::api::recovery::{EtcdIds, RestoreOrder};
 use muster_identity::etcd_id::restored_cluster_id;
-use muster_protocol::etcd::{ClusterIdentity, GateRecord};
+use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number};
 
@@ -110,7 +110,15 @@ pub(super) fn begin(
     decision: &mut Decision,
 ) {
     let node = &order.first;
-    if let Some(identity) = find_restored_cluster(next, view, node) {
+    // It may have been ordered again, with another first server.
+    let restored: Vec<_> = view
+        .declared
+        .iter()
+        .filter_map(|it| Some((&it.name, find_restored_cluster(next, view, &it.name)?)))
+        .collect();
+    if let Some(&(node, identity)) = restored.first()
+        && restored.iter().all(|(_, other)| *other == identity)
+    {
         decision.events.push(format!("{node} has restored the cluster since the provisioner's backup"));
         next.is_back(node);
         next.cluster = Cluster::Up { identity };
@@ -118,6 +126,9 @@ pub(super) fn begin(
     }
     for other in view.declared.iter().filter(|server| server.name != *node) {
         decision.wait(&other.name, Wait::RestoreBegins(node.clone()));
+    }
+    if view.fresh(node).is_some_and(|latest| latest.is_former) {
+        return decision.wait(node, Wait::RestoreOnFormerInstall);
     }
     let asks = view.server(node.as_str()).zip(view.fresh(node).filter(|latest| latest.wants_grant));
     let Some((server, latest)) = asks else { return };
@@ -160,12 +171,9 @@ pub(super) fn delete_old_nodes(
     let Ok(agreed) = agreed(view, identity, None) else { return false };
     // k3s removes the member of a deleted Node. And the store may be a copy that knows nothing of a join.
     agreed.voters.iter().for_each(|voter| next.is_back(&voter.name));
-    let may_join = |latest: &LastReport| {
-        matches!(latest.report.record, GateRecord::Joining { .. }) || latest.report.granted.is_some()
-    };
     let awaited = view.declared.iter().map(|server| &server.name).filter(|name| next.awaits(name).is_some());
     let awaited: Vec<&NodeName> =
-        awaited.filter(|name| !view.reports.get(*name).is_some_and(|latest| may_join(latest))).collect();
+        awaited.filter(|name| !view.reports.get(*name).is_some_and(|latest| latest.is_joining())).collect();
     let helper = reachable::helper(view, None);
     let mut is_busy = false;
     for node in &awaited {

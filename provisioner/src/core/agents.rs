@@ -29,7 +29,7 @@ use crate::store::rows::CommandRow;
 use crate::store::{StoreError, Tx, events};
 use muster_protocol::capability::Capability;
 use muster_protocol::etcd::{NodeSeen, ServerReport};
-use muster_protocol::grant::{Action, Command, Grant};
+use muster_protocol::grant::{Action, Command, Grant, Start};
 use muster_protocol::hello::{Answer, Hello, Wait, wait};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::keys::Fingerprint;
@@ -204,6 +204,9 @@ impl Core {
         let server = self.write(now, |step| admitted_sync(step, from, request, &name))?;
         let mut reply =
             self.cx.store.write(|tx| self.reply(tx, now, from.fingerprint(), &name, request, server))?;
+        if server && reply.manifest.is_some() && !self.permit_manifest(now, &name, request)? {
+            reply.manifest = None;
+        }
         if server && request.wants_restart {
             reply.postpones_restart = !self.permit_restart(now, &name)?;
         }
@@ -259,12 +262,15 @@ impl Core {
         }
         // The removal of an operator must also reach the nodes that get no manifest.
         reply.roster = self.roster.newer_than(cx, tx, seen.roster)?;
-        // Its manifest would have a name, role or address that it has left behind.
-        if self.observed.later_installs.identities.contains_key(name) {
+        // An install with another name, role or address gets no manifest. It can only be sent back to the installer.
+        let later = self.observed.later_installs.identities.get(name).map(|it| &it.name);
+        // The quorum was not checked for a member that the store does not know as one.
+        if later.is_some_and(|later| later != name || !server)
+            && request.server.as_ref().is_some_and(|it| it.own.is_some() || it.unit == "active")
+        {
             return Ok(reply);
         }
-        // An install with the node's former identity must never run k3s again. It can only be sent back to the installer.
-        if let Some(former) = machine_row(tx, name)?.former_name(request.installed) {
+        if let Some(former) = machine_row(tx, name)?.former_name(request.installed).or(later) {
             let allowed = commands.into_iter().filter(|(_, row)| {
                 matches!(row.action, Action::StopK3s | Action::Reboot { .. } | Action::ShutDown)
             });
@@ -280,6 +286,12 @@ impl Core {
         reply.may_restart_k3s = self.cluster.may_restart_k3s(&cx.moment(tx, now)?, name);
         let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
         reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
+        // The manifest names the k3s that can read the snapshot, so it must arrive first.
+        let grant = grant.filter(|(_, start)| {
+            !matches!(start, Start::Restore { .. })
+                || reply.manifest.is_none()
+                || request.status.manifest.is_none()
+        });
         reply.grant = grant.map(|(fence, start)| cx.sign(&Grant { fence, node: name.clone(), key, start }));
         reply.commands = commands.into_iter().map(sign).collect();
         if request.lacks_logins {
@@ -420,13 +432,14 @@ fn admitted_sync(
             prepared: request.prepared.clone(),
             systems: request.status.systems.clone(),
             installation: request.installed.unwrap_or_default(),
+            is_former,
             seen_fence: request.seen.fence,
         })
     });
     if let Some(failed) = failed_update.filter(|it| !it.suspects.is_empty()) {
         step.handle(Event::UpdateFailed { node: name, system: failed.system })?;
     }
-    step.follow_later_upgrade(name, &request.status)?;
+    step.follow_later_upgrade(name, request)?;
     step.end_restored_change(name, |change| request.installed < Some(change.fence))?;
     let results = &request.results;
     let reaches_server = request.status.evidence.balancer == Some(true);

@@ -178,7 +178,9 @@ impl Core {
         let end = if !can_erase {
             EraseState::AgentTooOld
         } else if install.is_some_and(|install| install != row.target.install) {
-            failed("the machine has another install than the one that was confirmed")
+            failed(
+                "the machine has another install than the one that was confirmed (hint: restart the machine, and repeat the command)",
+            )
         } else if let Err(why) = not_data(&self.cx.config.data_disks(), &row.target.disk.id) {
             failed(&why.to_string())
         } else {

@@ -5,13 +5,14 @@
 use super::Core;
 use super::transaction::Transaction;
 use crate::cluster::controller::Event;
+use crate::cluster::permit::Disruption;
 use crate::cluster::phases::Work;
 use crate::cluster::record::Change;
 use crate::cluster::record::Cluster;
-use crate::cluster::versions::may_follow;
+use crate::cluster::versions::{may_follow, wanted};
 use crate::config::identity::IdentityChange;
 use crate::context::{Now, Requester};
-use crate::machines::identity::rename_rows;
+use crate::machines::identity::{note_former_install, rename_rows};
 use crate::machines::images::files;
 use crate::machines::known::{machine_row, name_of, update};
 use crate::machines::manifest::read_last_manifest;
@@ -21,7 +22,8 @@ use crate::store::{Read, StoreError, events, generation};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::{NodeName, Role};
-use muster_protocol::status::Status;
+use muster_protocol::manifest::Versions;
+
 use muster_protocol::sync::SyncRequest;
 
 impl Core {
@@ -55,6 +57,7 @@ impl Core {
         };
         let later = &mut self.observed.later_installs;
         if admitted.is_none() {
+            later.keys.retain(|_, key| *key != from.fingerprint());
             later.keys.extend(is_later()?.then(|| (name.clone(), from.fingerprint())));
             return Ok(());
         }
@@ -77,8 +80,17 @@ impl Core {
             }) && is_fixed
                 && record.change_of(&name).is_none()
         };
-        if identity.is(&machine.identity()) || !is_later()? && !is_restored_later() {
+        if identity.is(&machine.identity()) {
             return Ok(());
+        }
+        let is_replaced = record
+            .change_of(&name)
+            .is_some_and(|it| it.waits_for_install() && request.installed < Some(it.fence));
+        if is_replaced || !is_later()? && !is_restored_later() {
+            return match request.installed.filter(|_| *own_name != name || role != machine.role) {
+                Some(install) => self.cx.store.write(|tx| note_former_install(tx, &name, own_name, install)),
+                None => Ok(()),
+            };
         }
         match self.cx.config.held_identity(&name).filter(|change| identity.is(&change.to)) {
             Some(change) if self.alarms.frozen(&view, now)?.is_none() => {
@@ -103,6 +115,32 @@ impl Core {
         self.write(now, |step| step.end_restored_change(&name, has_data))
     }
 
+    /// Returns whether this server may get its new manifest now. After a restore, nobody knows which kernel and network
+    /// settings it has, and they act at once. So the first manifest with such settings needs the permit.
+    pub(super) fn permit_manifest(
+        &mut self,
+        now: Now,
+        name: &NodeName,
+        request: &SyncRequest,
+    ) -> Result<bool, StoreError> {
+        let view = self.cx.store.view()?;
+        let own = request.server.as_ref().and_then(|it| it.own.as_ref());
+        let is_alone = own.is_some_and(|own| own.members.as_ref().is_ok_and(|all| all.len() == 1));
+        if is_alone || request.seen.manifest.generation >= generation(&view)? {
+            return Ok(true);
+        }
+        let settings = read_last_manifest(&self.cx, &view, name)?.map(|it| it.settings);
+        if settings
+            .is_none_or(|it| it.sysctls.is_empty() && it.modules.is_empty() && it.network_files.is_empty())
+        {
+            return Ok(true);
+        }
+        self.write(now, |step| match step.cluster.may_stop(&step.moment()?, name, Disruption::Settings) {
+            Ok(()) => step.handle(Event::Restarts(name)).map(|()| true),
+            Err(_) => Ok(false),
+        })
+    }
+
     fn accept_identity(&mut self, now: Now, change: &IdentityChange) -> Result<(), StoreError> {
         let name = &change.from.name;
         self.write(now, |step| step.handle(Event::ChangeObsolete(name)))?;
@@ -121,15 +159,15 @@ impl Core {
 }
 
 impl Transaction<'_> {
-    /// Ends a reinstall or removal from the backup if its machine `has_data`, because the operator may have cancelled it since.
+    /// Ends a removal from the backup, or a reinstall whose machine `has_data`. The operator may have cancelled it since.
     pub(super) fn end_restored_change(
         &mut self,
         name: &NodeName,
         has_data: impl Fn(&Change) -> bool,
     ) -> Result<(), StoreError> {
         let Some(change) = self.cluster.record().change_of(name) else { return Ok(()) };
-        if has_data(change)
-            && matches!(change.work, Work::Replace { .. } | Work::Remove { .. })
+        if (matches!(change.work, Work::Remove { .. })
+            || matches!(change.work, Work::Replace { .. }) && has_data(change))
             && change.fence.generation < generation(self.tx)?
         {
             let what = "its reinstall or removal was in the backup, and has ended; repeat the command if you still want it";
@@ -139,26 +177,30 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Saves the k3s of a node that was upgraded after the backup. With a manifest for another version, it would keep its
-    /// options, even those that stop it.
+    /// Saves the k3s of a node that was installed or upgraded after the backup. With a manifest for another version, it
+    /// would keep its options, even those that stop it.
     pub(super) fn follow_later_upgrade(
         &mut self,
         name: &NodeName,
-        status: &Status,
+        SyncRequest { status, installed, .. }: &SyncRequest,
     ) -> Result<(), StoreError> {
         let (config, record) = (&self.cx.config, self.cluster.record());
-        if generation(self.tx)? == 0 || record.upgrade_of(name).is_some() || record.awaits(name).is_some() {
+        if record.upgrade_of(name).is_some() || record.awaits(name).is_some() {
             return Ok(());
         }
         let row = machine_row(self.tx, name)?;
-        let (Some(mut versions), Some(inventory), Some(k3s), Some(machine)) =
-            (row.versions, row.inventory, &status.evidence.k3s, config.machine(name))
-        else {
+        let (Some(k3s), Some(machine)) = (&status.evidence.k3s, config.machine(name)) else { return Ok(()) };
+        let is_restored = generation(self.tx)? > 0;
+        if row.versions.as_ref().is_some_and(|saved| {
+            !is_restored
+                || saved.k3s == k3s.version
+                || may_follow(&saved.k3s, &k3s.version).is_err() && *installed <= row.order
+        }) {
             return Ok(());
-        };
-        let saved = std::mem::replace(&mut versions.k3s, k3s.version.clone());
-        let is_later = saved != k3s.version && may_follow(&saved, &k3s.version).is_ok();
-        if is_later && files(self.tx, config, machine, inventory.arch, &versions)?.is_ok() {
+        }
+        let versions =
+            Versions { k3s: k3s.version.clone(), ..row.versions.unwrap_or_else(|| wanted(config, machine)) };
+        if files(self.tx, config, machine, status.arch, &versions)?.is_ok() {
             update(self.tx, name, |row| row.versions = Some(versions))?;
         }
         Ok(())

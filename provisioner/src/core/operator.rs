@@ -8,6 +8,7 @@ use crate::api::operators::BadOperatorName;
 use crate::api::recovery::EtcdIds;
 use crate::api::teardown::{IN_TEARDOWN, TEARDOWN_HINT};
 use crate::cluster::controller::{Event, Request};
+use crate::cluster::phases::Work;
 use crate::cluster::reasons::Refusal;
 use crate::cluster::restore;
 use crate::cluster::temporary::is_temporary;
@@ -16,7 +17,7 @@ use crate::config::faults::Faults;
 use crate::context::{Now, OperatorId};
 use crate::machines::error::{MachineError, declared};
 use crate::machines::keys;
-use crate::machines::known::machine_row;
+use crate::machines::known::{machine_row, update};
 use crate::machines::orders::{InstallCase, InstallTarget};
 use crate::recovery::backup::report::failure_text;
 use crate::recovery::backup::{BackupError, higher};
@@ -126,6 +127,18 @@ impl Core {
                 keys::note_picked(step.tx, now, requester, name, (*mac, found.class))?;
             }
             keys::may_replace(step.tx, step.cluster, &step.moment()?, name, key, replace)?;
+            // A reinstall was confirmed for the other machine's disk, not for this install.
+            if step.observed.later_installs.keys.get(name) == Some(&key) {
+                update(step.tx, name, |row| row.former_install = None)?;
+                if step
+                    .cluster
+                    .record()
+                    .change_of(name)
+                    .is_some_and(|it| matches!(it.work, Work::Replace { .. }))
+                {
+                    step.handle(Event::ChangeObsolete(name))?;
+                }
+            }
             admit_key(step, by, name, key)
         })
     }
@@ -200,6 +213,8 @@ pub(super) fn admit_key(
     key: Fingerprint,
 ) -> Result<(), MachineError> {
     keys::approve(step.cx, step.tx, step.now, step.cluster.record(), by, name, key)?;
-    step.observed.forget(name);
+    if !step.observed.status(name).is_some_and(|it| it.key == key && it.is_of_a_node()) {
+        step.observed.forget(name);
+    }
     Ok(step.handle(Event::NewKey(name))?)
 }

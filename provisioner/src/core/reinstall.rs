@@ -31,6 +31,7 @@ use crate::store::{StoreError, View};
 use muster_protocol::capability::Capability;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
+use muster_protocol::staged::is_working;
 use muster_protocol::status::State;
 
 impl Core {
@@ -71,10 +72,13 @@ impl Core {
             renamed.is_some() || ask.key.is_some() || ask.disk.is_some() || ask.wipe.is_some();
         let change = self.cluster.record().change_of(name);
         let is_blocked = change.is_some_and(|change| find_blocking_partitions(&row, change).is_some());
+        let is_join_stuck = self.cluster.has_failed(&self.cx.moment(&view, now)?, name)
+            && change.is_some_and(|it| matches!(it.work, Work::Join { .. }));
         if is_same_command
             && new_key.is_none()
             && identity.is_none()
             && !is_blocked
+            && !is_join_stuck
             && self.is_installing(now, name)
         {
             check_same_disk(&view, name, ask)?;
@@ -95,7 +99,11 @@ impl Core {
                 can_install(&self.cx.config, &view, machine, ask.key)?;
                 // It is off, and the entry has had another `mac` since it asked.
                 let asked = row.pending.iter().find(|it| Some(it.key.fingerprint()) == new_key);
-                let is_unknown = |mac: &_| !self.cx.config.declares(mac);
+                // A running node asks without a MAC address, and is saved with that of the old machine.
+                let is_unknown = |mac: &_| {
+                    !self.cx.config.declares(mac)
+                        && row.inventory.iter().flat_map(|it| &it.nics).all(|nic| nic.mac != *mac)
+                };
                 plan.hardware.macs =
                     asked.map(|it| it.mac).filter(is_unknown).map(|mac| [&[mac], &*machine.macs].concat());
             }
@@ -253,6 +261,12 @@ impl Core {
     ) -> Result<(), OperatorError> {
         let is_renamed = config.held_identity(name).is_some_and(|change| change.to.name != *name);
         let status = self.observed.recent_status(name, now, WORKER_FRESH_MS);
+        if let Some(later) = self.observed.later_installs.identities.get(name)
+            && self.cx.config.machine(name).is_some_and(|it| it.name != later.name || it.role != later.role)
+            && status.is_some_and(|it| it.evidence.etcd.is_some() || is_working(&it.evidence))
+        {
+            return Err(Refusal::RunsAsOther(name.clone(), later.role, later.name.clone()).into());
+        }
         if is_renamed && status.is_some_and(|status| !status.supports(Capability::Rename)) {
             return Err(MachineError::CannotRename(name.clone()).into());
         }

@@ -4,9 +4,10 @@
 
 use super::admission::{Admission, AdmissionRefusal};
 use super::known::machine_row;
+use super::pinned::was_removed;
 use crate::cluster::record::Record;
 use crate::config::checked::Config;
-use crate::store::rows::{KEYS, ORDERS, number_key};
+use crate::store::rows::{KEYS, MACHINES, ORDERS, number_key};
 use crate::store::{Read, StoreError};
 use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::keys::Fingerprint;
@@ -16,7 +17,7 @@ use muster_protocol::order::Order;
 pub struct Retirement {
     pub order: Order,
     pub successor: NodeName,
-    /// A successor has got its install order, so the old machine has left etcd and Kubernetes.
+    /// It was removed, or a successor has got its install order. So it has left etcd and Kubernetes.
     pub is_complete: bool,
 }
 
@@ -38,8 +39,9 @@ pub fn find_retirement(
         let took_address = machine.address.is_some_and(|cidr| Some(cidr.address) == last_address);
         if row.admitted.is_some() && (took_name || was_renamed || took_address) {
             let is_later = |it: &Order| it.node == machine.name && it.key != key && it.number > install;
-            let is_complete =
-                row.installed || view.all(ORDERS, "")?.iter().any(|(_, it)| is_later(&it.order));
+            let is_complete = row.installed
+                || was_removed(view, key)?
+                || view.all(ORDERS, "")?.iter().any(|(_, it)| is_later(&it.order));
             return Ok(Some(Retirement { order, successor: machine.name.clone(), is_complete }));
         }
     }
@@ -80,7 +82,15 @@ fn find_removed_node(
 ) -> Result<Option<NodeName>, StoreError> {
     let order = view.get(ORDERS, &number_key(install))?.map(|row| row.order);
     let Some(order) = order.filter(|order| order.key == key) else { return Ok(None) };
+    let mut rows = view.all(MACHINES, "")?.into_iter().map(|(_, row)| row);
     let row = machine_row(view, &order.node)?;
+    // It may have been removed between its new name and the install that was to follow.
+    if row.admitted.is_none()
+        && rows.any(|it| it.is_removed() && it.former_name(Some(install)) == Some(&order.node))
+        && record.change_of(&order.node).is_none()
+    {
+        return Ok(Some(order.node));
+    }
     let is_replaced = row.installed && row.key().is_some_and(|admitted| admitted != key);
     let has_left = (row.is_removed() || is_replaced) && record.change_of(&order.node).is_none();
     Ok(has_left.then_some(order.node))

@@ -1,5 +1,6 @@
 //! Which settings a node holds in place of the declared ones: its earlier ones, until it is its turn.
 
+use super::deleted_settings::{drop_failed_values, list_values, retain_arguments};
 use super::known::machine_row;
 use super::pinned;
 use super::settings::{HELD_PREFIX, declared_settings, held_key, kept_settings};
@@ -12,7 +13,7 @@ use crate::cluster::subnet_move::may_move_servers;
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::rows::TriedSettings;
 use crate::store::rows::{HELD_SETTINGS, MachineRow};
-use crate::store::{Read, StoreError, Tx};
+use crate::store::{Read, StoreError, Tx, generation};
 use muster_protocol::ids::NodeName;
 use muster_protocol::staged::{SettingsGroup, StagedSettings};
 
@@ -93,17 +94,22 @@ pub(super) fn hold(
 
 /// Call this before `new` replaces the configuration, so that it does not reach all nodes at once.
 pub fn hold_current(tx: &mut Tx, old: &Config, new: &Config, record: &Record) -> Result<(), StoreError> {
+    // A store from a backup may not know of an install, or even of the cluster.
+    let is_restored = generation(tx)? > 0 && old.missing_servers() == 0;
     // Without a cluster, there is nothing to keep running. Each agent still protects its own node.
     if !matches!(record.cluster, Cluster::Up { .. })
         && record.restore.is_none()
         && list_failures(tx)?.is_empty()
+        && !is_restored
     {
         return Ok(());
     }
     for machine in &new.machines {
         let row = machine_row(tx, &machine.name)?;
         // One that is being installed has its manifest already.
-        let Some(before) = old.machine(&machine.name).filter(|_| row.installed || row.versions.is_some())
+        let Some(before) = old
+            .machine(&machine.name)
+            .filter(|_| row.installed || row.versions.is_some() || is_restored && !row.is_removed())
         else {
             continue;
         };
@@ -149,28 +155,40 @@ pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -
             settings.copy_group(SettingsGroup::K3s, &held);
         }
     }
-    for unproven in list_unproven(tx, config)? {
+    // What a trial replaces may have failed, too.
+    for unproven in list_unproven(tx, config)?.into_iter().chain(list_failures(tx)?) {
         unproven.change().withhold(&mut settings, None);
     }
-    // Any argument that a node had when it failed may be the cause, if the owner has deleted it since.
     let declared = declared_settings(config, machine, &row);
-    for failure in list_failures(tx)?
-        .iter()
-        .filter(|it| k3s == config.k3s.version && !it.tried.changes_datastore(&declared))
-    {
-        settings.shared_options.retain_mut(|(key, values)| {
-            let has = |of: &StagedSettings, value: &String| {
-                of.shared_options.iter().any(|(same, all)| same == key && all.contains(value))
-            };
-            let is_suspect = |value: &String| {
-                key.ends_with("-arg") && has(&failure.tried, value) && !has(&declared, value)
-            };
-            values.extract_if(.., |it| is_suspect(it)).count() == 0 || !values.is_empty()
-        });
+    drop_failed_values(tx, &mut settings, &[&declared])?;
+    if k3s == config.k3s.version {
+        drop_deleted_arguments(tx, config, &declared, &mut settings)?;
     }
     delete_trial(tx, &machine.name)?;
     pass_on_retry(tx, &machine.name)?;
     hold(tx, config, machine, settings)
+}
+
+/// Keeps from an install the arguments that the owner has deleted, if they may have caused a failure, or if a server already
+/// does without them.
+fn drop_deleted_arguments(
+    view: &impl Read,
+    config: &Config,
+    declared: &StagedSettings,
+    settings: &mut StagedSettings,
+) -> Result<(), StoreError> {
+    let (behind, installed) = (list_behind(view, config)?, pinned::installed(view, config)?);
+    let is_proven = config.servers().any(|it| installed.contains_key(&it.name) && !behind.contains(&it.name));
+    let mut failures = list_failures(view)?;
+    failures.retain(|it| !it.tried.changes_datastore(declared));
+    let before = settings.clone();
+    retain_arguments(settings, |key, value| {
+        let wanted = list_values(declared, key);
+        let is_spare = is_proven && wanted.iter().all(|it| list_values(&before, key).contains(it));
+        wanted.contains(value)
+            || !is_spare && !failures.iter().any(|it| list_values(&it.tried, key).contains(value))
+    });
+    Ok(())
 }
 
 /// The nodes that have not confirmed the declared settings.

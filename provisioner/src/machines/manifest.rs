@@ -3,12 +3,14 @@
 //! A number always stands for the same bytes. So the bytes that were sent are kept, and other content gets a
 //! new number.
 
+use super::deleted_settings::drop_failed_values;
 use super::held_settings::current_settings;
 use super::images::{Missing, files};
 use super::known::{machine_row, operators, update};
 use super::pinned;
 use super::registries::registries;
-use super::settings::ntp_names;
+use super::settings::{declared_settings, ntp_names};
+use super::settings_trials::list_all_failures;
 use super::settings_trials::retry_key;
 use super::upgrade_options::withhold_upgrade_options;
 use crate::api::artifacts::ArtifactFile;
@@ -29,6 +31,7 @@ use muster_protocol::roster::{Access, Member, Roster};
 use muster_protocol::settings::Settings;
 use muster_protocol::signed::{Recipient, SignedBy};
 use muster_protocol::signed::{Signed, Statement};
+use muster_protocol::staged::StagedSettings;
 use muster_protocol::wire;
 use std::cell::Cell;
 
@@ -83,6 +86,16 @@ pub fn manifest(
     let servers = config.servers().filter_map(|server| Some((server.name.clone(), server.address?.address)));
     let mut staged = current_settings(tx, config, record, machine, &row)?;
     withhold_upgrade_options(tx, config, &mut staged, &versions.k3s)?;
+    // Reading the last manifest verifies its signature, so that comes last.
+    if !list_all_failures(tx)?.is_empty() {
+        let (declared, mut safe) = (declared_settings(config, machine, &row), staged.clone());
+        drop_failed_values(tx, &mut safe, &[&declared])?;
+        if safe != staged
+            && let Some(last) = read_last_manifest(cx, tx, name)?
+        {
+            drop_failed_values(tx, &mut staged, &[&declared, &StagedSettings::of(&last)])?;
+        }
+    }
     let mut manifest = Manifest {
         number: Number::default(),
         node: machine.name.clone(),

@@ -21,6 +21,8 @@ pub mod window;
 pub mod boot_table;
 /// Checks and explains changes of `data_disks`.
 pub mod data_disks;
+/// Keeps failed values that have left `cluster.toml` from spreading.
+mod deleted_settings;
 /// Chooses the disk that a machine is installed on.
 pub mod disks;
 /// Keeps the orders to erase removed nodes.

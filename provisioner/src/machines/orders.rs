@@ -344,11 +344,7 @@ fn ordered_disk(
 }
 
 /// The order with this number, if it was for this node under its present or former name.
-pub(super) fn own_order(
-    view: &impl Read,
-    name: &NodeName,
-    number: Number,
-) -> Result<Option<Order>, StoreError> {
+fn own_order(view: &impl Read, name: &NodeName, number: Number) -> Result<Option<Order>, StoreError> {
     let row = machine_row(view, name)?;
     let name = row.former_name(Some(number)).unwrap_or(name);
     Ok(view.get(ORDERS, &number_key(number))?.map(|row| row.order).filter(|order| order.node == *name))

@@ -91,6 +91,11 @@ pub fn take_former(tx: &mut Tx, key: Fingerprint) -> Result<Option<Versions>, St
         .transpose()
 }
 
+/// Whether the node with this key was removed, and not added again.
+pub(super) fn was_removed(view: &impl Read, key: Fingerprint) -> Result<bool, StoreError> {
+    Ok(view.get(FORMER_VERSIONS, &former_key(key))?.is_some())
+}
+
 fn former_key(key: Fingerprint) -> String {
     format!("former-versions/{key}")
 }

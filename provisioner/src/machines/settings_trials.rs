@@ -14,6 +14,8 @@ use muster_protocol::staged::{SettingsGroup, StagedSettings};
 /// The key of the first trial. That of a repair beside it continues with the node's name.
 const TRIAL_KEY: &str = "settings-trial";
 pub(super) const LAST_RETRY_KEY: &str = "settings-retry";
+const PAST_FAILURES_KEY: &str = "failed-settings/past";
+const MAX_PAST_FAILURES: usize = 8;
 
 pub fn list_trials(view: &impl Read) -> Result<Vec<SettingsTrialRow>, StoreError> {
     Ok(view.all(SETTINGS_TRIAL, TRIAL_KEY)?.into_iter().map(|(_, trial)| trial).collect())
@@ -34,8 +36,21 @@ pub(super) fn delete_trial(tx: &mut Tx, node: &NodeName) -> Result<(), StoreErro
         .try_for_each(|(key, _)| tx.delete(SETTINGS_TRIAL, key))
 }
 
+pub(super) fn rename_in_trials(tx: &mut Tx, old: &NodeName, new: &NodeName) -> Result<(), StoreError> {
+    if let Some(trial) = list_trials(tx)?.into_iter().find(|trial| trial.node == *old) {
+        delete_trial(tx, old)?;
+        save_trial(tx, &SettingsTrialRow { node: new.clone(), ..trial })?;
+    }
+    edit_failures(tx, |all| all.iter_mut().filter(|it| it.node == *old).for_each(|it| it.node = new.clone()))
+}
+
 pub(super) fn list_failures(view: &impl Read) -> Result<Vec<TriedSettings>, StoreError> {
     Ok(view.get(FAILED_SETTINGS, FAILED_SETTINGS_KEY)?.unwrap_or_default())
+}
+
+/// The same, and the last ones that no longer hold up a rollout.
+pub(super) fn list_all_failures(view: &impl Read) -> Result<Vec<TriedSettings>, StoreError> {
+    Ok([list_failures(view)?, view.get(FAILED_SETTINGS, PAST_FAILURES_KEY)?.unwrap_or_default()].concat())
 }
 
 /// Writes only if the list changes.
@@ -46,6 +61,13 @@ pub(super) fn edit_failures(
     let saved = list_failures(tx)?;
     let mut failures = saved.clone();
     edit(&mut failures);
+    for over in saved.iter().filter(|it| !failures.contains(it)) {
+        let mut past = tx.get(FAILED_SETTINGS, PAST_FAILURES_KEY)?.unwrap_or_default();
+        past.retain(|it| it != over);
+        past.insert(0, over.clone());
+        past.truncate(MAX_PAST_FAILURES);
+        tx.put(FAILED_SETTINGS, PAST_FAILURES_KEY, &past)?;
+    }
     match failures {
         _ if failures == saved => Ok(()),
         _ if failures.is_empty() => tx.delete(FAILED_SETTINGS, FAILED_SETTINGS_KEY),

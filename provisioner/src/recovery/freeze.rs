@@ -3,6 +3,7 @@
 //!
 //! Installed machines still boot, and their reports are taken.
 
+use super::renumber::withdraw_unbegun_orders;
 use crate::context::{Context, Now, OperatorId};
 use crate::store::rows::{COUNTERS, CURRENT, FROZEN, FrozenRow};
 use crate::store::{Read, StoreError, Tx, events, highest};
@@ -128,6 +129,7 @@ pub fn thaw(tx: &mut Tx, now: Now, by: OperatorId, needed: Option<u32>) -> Resul
     tx.put(COUNTERS, "generation", &u64::from(generation))?;
     // Manifests and the roster get new numbers, or no node would take them.
     tx.delete_all(CURRENT, "")?;
+    withdraw_unbegun_orders(tx)?;
     // The row stays, so that the same node does not freeze the store again.
     if let Some(frozen) = frozen {
         tx.put(FROZEN, "frozen", &FrozenRow { thawed: true, ..frozen })?;

@@ -13,6 +13,22 @@ use muster_protocol::wire;
 pub fn renumber(tx: &mut Tx, delegation: u32) -> Result<(), StoreError> {
     // Each is given again if it is still needed.
     tx.delete_all(COMMANDS, "")?;
+    withdraw_unbegun_orders(tx)?;
+    if let Some(teardown) = TeardownRow::read(tx)? {
+        TeardownRow { phase: TeardownPhase::Suspended, ..teardown }.save(tx)?;
+    }
+    if let Some(mut record) = tx.decoded::<Record>("membership")? {
+        // Grants carry the number of a join. A replacement needs its old one: only later orders belong to it.
+        let grants = |change: &&mut Change| matches!(change.work, Work::Init { .. } | Work::Join { .. });
+        if let Some(change) = record.change.as_mut().filter(grants) {
+            change.fence = tx.next_number(delegation)?;
+            tx.put_signed("membership", &wire::encode(&record))?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn withdraw_unbegun_orders(tx: &mut Tx) -> Result<(), StoreError> {
     // An expired order that nobody has begun is replaced by a new one.
     for (key, mut row) in tx.all(ORDERS, "")? {
         if row.state == OrderState::Open {
@@ -24,17 +40,6 @@ pub fn renumber(tx: &mut Tx, delegation: u32) -> Result<(), StoreError> {
     for (key, row) in tx.all(ERASURES, ERASURE_PREFIX)? {
         if row.state == EraseState::Ordered {
             tx.delete(ERASURES, &key)?;
-        }
-    }
-    if let Some(teardown) = TeardownRow::read(tx)? {
-        TeardownRow { phase: TeardownPhase::Suspended, ..teardown }.save(tx)?;
-    }
-    if let Some(mut record) = tx.decoded::<Record>("membership")? {
-        // Grants carry the number of a join. A replacement needs its old one: only later orders belong to it.
-        let grants = |change: &&mut Change| matches!(change.work, Work::Init { .. } | Work::Join { .. });
-        if let Some(change) = record.change.as_mut().filter(grants) {
-            change.fence = tx.next_number(delegation)?;
-            tx.put_signed("membership", &wire::encode(&record))?;
         }
     }
     Ok(())

@@ -42,7 +42,7 @@ use crate::store::http_port::SavedHttpPort;
 use crate::store::rows::{MachineRow, OrderState, PendingKey, TIMELINES};
 use crate::store::{Read, StoreError};
 use muster_protocol::class::{classify, fits};
-use muster_protocol::condition::{Condition, Conditions};
+use muster_protocol::condition::{Condition, ConditionCode, Conditions};
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::inventory::Inventory;
@@ -85,7 +85,11 @@ impl Sources<'_> {
             observed.extend(self.check_http_port(&view, machine)?);
             observed.extend(self.alarms.describe_ahead(self.cx, &view, &machine.name)?);
             observed.extend(new_settings.remove(&machine.name));
-            if self.waits_for_own_reinstall(&view, now, &machine.name, &part)? {
+            // A reinstall of the machine that the backup knows would replace a working node.
+            let has_successor = part.state == MachineState::Reported(State::Waiting)
+                && self.observed.later_installs.keys.contains_key(&machine.name)
+                && observed.has(ConditionCode::NameClaimed);
+            if self.waits_for_own_reinstall(&view, now, &machine.name, &part)? || has_successor {
                 part.conditions = Conditions::default();
             }
             if let Some((activity, condition)) = self.find_activity(machine, &row, &part) {

@@ -25,7 +25,20 @@ pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, d
         let why = Wait::MissingServers(view.missing_servers);
         return view.declared.iter().for_each(|server| decision.wait(&server.name, why.clone()));
     }
-    let must_answer = || view.declared.iter().filter(|server| !next.without.contains(&server.name));
+    if let Some((node, nonce, installation)) = find_begun_init(view) {
+        decision.events.push(format!(
+            "{node} began to create the cluster after the provisioner's backup, and continues"
+        ));
+        numbers.nonce = nonce;
+        return lock(next, node, installation, numbers);
+    }
+    // If the operator has excepted all servers, those count that have answered since.
+    let has_none = view.declared.iter().all(|server| next.without.contains(&server.name));
+    let must_answer = || {
+        view.declared.iter().filter(|server| {
+            !next.without.contains(&server.name) || has_none && view.reports.contains_key(&server.name)
+        })
+    };
     let Some(first) = must_answer().next() else { return };
     let obstacle = must_answer().find_map(|server| blank(view, server).err());
     if let Some(why) = obstacle {
@@ -47,6 +60,15 @@ fn find_running_cluster(view: &ClusterView<'_>) -> Option<ClusterIdentity> {
     let identity = members.next().filter(|first| members.all(|other| other == *first))?;
     let mut running = view.declared.iter().filter_map(|server| view.fresh(&server.name)?.report.own.as_ref());
     running.any(|own| own.healthy && own.identity == Some(identity)).then_some(identity)
+}
+
+/// The init that a store from a backup lacks, with its nonce and installation, if all other servers are blank.
+fn find_begun_init<'a>(view: &ClusterView<'a>) -> Option<(&'a NodeName, [u8; 16], Number)> {
+    let mut started = view.declared.iter().filter(|server| blank(view, server).is_err());
+    let node = &started.next().filter(|_| started.next().is_none() && view.newest.generation > 0)?.name;
+    let latest = view.fresh(node)?;
+    let GateRecord::Initialising { nonce } = latest.report.record else { return None };
+    Some((node, nonce, latest.installation))
 }
 
 /// This server makes the cluster. The grant follows with the next decision, from the saved record.
@@ -89,6 +111,15 @@ pub fn next(
     from: Option<&FromSnapshot>,
     view: &ClusterView<'_>,
 ) -> Next {
+    // The store is from a backup of this moment, and other servers have joined since.
+    let has_grown = view
+        .reports
+        .iter()
+        .any(|(name, it)| name != node && matches!(it.report.record, GateRecord::Member { .. }));
+    let grown = find_running_cluster(view).filter(|_| has_grown);
+    if let (Some(identity), None) = (grown, from) {
+        return Next::Made(identity);
+    }
     let Some(latest) = view.fresh(node) else { return Next::Wait(Wait::FirstIsSilent) };
     let may_start = match &latest.report.record {
         GateRecord::Fresh => latest.report.data.is_empty(),
@@ -101,12 +132,7 @@ pub fn next(
     if !may_start || latest.installation != installation {
         return Next::Wait(Wait::FirstDiskGone(node.clone()));
     }
-    // The store is from a backup of this moment, and other servers have joined since.
-    let has_grown = view
-        .reports
-        .iter()
-        .any(|(name, it)| name != node && matches!(it.report.record, GateRecord::Member { .. }));
-    match initialised(view, node, latest).or_else(|| find_running_cluster(view).filter(|_| has_grown)) {
+    match initialised(view, node, latest).or(grown) {
         // While k3s restores the snapshot, it runs for a moment, and the gate counts the disk as empty.
         Some(_) if from.is_some() && !latest.report.data.wal => Next::Continue,
         Some(identity) => Next::Made(identity),

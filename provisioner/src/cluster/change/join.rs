@@ -263,7 +263,11 @@ fn wait_for_third(
     let agreed = agreed(view, identity, None).ok().filter(|it| it.voters.len() == 1 && !is_recovering)?;
     let candidates = || view.declared.iter().filter(|it| *it != joiner && !agreed.voters.contains(it));
     let is_there = |server: &DeclaredServer| {
-        let latest = view.reports.get(&server.name);
+        let reinstall = record.change_of(&server.name).filter(|it| it.waits_for_install());
+        let latest = view
+            .reports
+            .get(&server.name)
+            .filter(|latest| !latest.is_former && reinstall.is_none_or(|it| latest.installation > it.fence));
         latest.is_some_and(|latest| !latest.held && view.now_ms.saturating_sub(latest.at_ms) <= SILENT_MS)
     };
     if candidates().any(is_there) {

@@ -62,6 +62,10 @@ pub fn next(
     let to_do = match (change.work.leaves(), &change.work) {
         (Some(LeavePhase::Check), _) => quorum(),
         (Some(LeavePhase::Snapshot), _) => snapshot(record, view, &others),
+        // The operator must not be told to power off a server that the quorum needs.
+        (Some(LeavePhase::Drain), _) if life == Life::Unclear => {
+            quorum().and_then(|()| drain(change, life, helper))
+        }
         (Some(LeavePhase::Drain), _) => drain(change, life, helper),
         (Some(LeavePhase::Leader), _) => leader(view, server, &others),
         (Some(LeavePhase::Stop), _) => quorum().and_then(|()| stop(&change.node, life)),

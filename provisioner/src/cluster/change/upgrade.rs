@@ -8,7 +8,7 @@ use super::readiness::is_back;
 use super::replace::{drain, leader};
 use super::{Next, Step, advance, join, system};
 use crate::cluster::decision::{Decision, Numbers};
-use crate::cluster::disruption::{is_only_member, is_repair, may_begin, may_stop};
+use crate::cluster::disruption::{is_only_member, is_repair, may_begin, may_stop, stays_down};
 use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Reports, agreed, old_store, others};
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{UpgradePhase, Work};
@@ -117,6 +117,10 @@ pub fn next(
         (UpgradePhase::Snapshot, _) => snapshot(record, identity, view),
         // Its pods have nowhere else to go, and nobody else can lead.
         (UpgradePhase::Drain | UpgradePhase::Leader | UpgradePhase::Uncordon, true) => Ok(()),
+        // The others may have no quorum until it works again.
+        (UpgradePhase::Drain | UpgradePhase::Leader, _) if helper.is_none() && stays_down(view, server) => {
+            Ok(())
+        }
         (UpgradePhase::Leader, false) => match others(view, identity, server) {
             Ok(others) => leader(view, server, &others),
             Err(why) => Err(Next::Wait(why)),

@@ -113,7 +113,11 @@ impl Controller {
             Event::Boots { node, installed, adopted } => {
                 if let Some(server) = moment.config.servers().find(|server| server.name == *node) {
                     // The boot image knows nothing about the data of a system that Muster did not install.
-                    let may_have_data = installed.is_some() || adopted || server.os == Os::Keep;
+                    let has_left = self
+                        .record
+                        .change_of(node)
+                        .is_some_and(|it| it.waits_for_install() && installed < Some(it.fence));
+                    let may_have_data = installed.is_some() && !has_left || adopted || server.os == Os::Keep;
                     unsaved.next.life.note_server(moment.now_ms, node, may_have_data);
                 }
                 unsaved.boots(moment, node, installed, adopted);
@@ -166,8 +170,8 @@ impl Unsaved {
     fn answered(&mut self, moment: &Moment<'_>, node: &NodeName, result: &CommandResult) {
         let CommandResult { fence, outcome } = result;
         let switched = holders::note_result(&mut self.next.record, &mut self.next.timers, node, result);
-        // A cancel came too late.
-        if let Some(to) = switched.filter(|_| self.next.record.change_of(node).is_none()) {
+        // A cancel, or a newer version, came too late.
+        if let Some(to) = switched.filter(|to| self.next.record.upgrade_of(node) != Some(to)) {
             self.to_save.versions.push((node.clone(), to));
         }
         let known = self.next.commands.get(fence).filter(|row| row.node == *node);
@@ -213,6 +217,15 @@ impl Unsaved {
                 next.quorum =
                     next.quorum.after(moment.now_ms, &report.record, report.own.as_ref(), &report.outside);
                 holders::note_server_report(&mut next.timers, node, &latest);
+                let has_returned = next
+                    .servers
+                    .get(node)
+                    .is_none_or(|last| last.boot != latest.boot || latest.at_ms > last.at_ms + SILENT_MS);
+                // A join that has waited for this server is not stuck.
+                if let Some(lock) = next.record.change.as_ref().filter(|it| has_returned && it.node != *node)
+                {
+                    next.timers.phases.remove(&lock.node);
+                }
                 next.servers.insert(node.clone(), latest);
             }
             Some(Role::Worker) => drop(next.workers.insert(node.clone(), latest)),
@@ -275,6 +288,7 @@ impl Unsaved {
         self.expire(moment);
         lock_for_promoted(&mut self.next.record, moment.config);
         self.yield_lock_to_rollback(moment);
+        self.yield_lock_to_third_voter(moment);
         let state = std::mem::take(&mut self.next);
         let view = state.view(moment, &servers);
         let mut numbers = Numbers { newest: self.to_save.newest, nonce: facts.nonce };
@@ -352,6 +366,18 @@ impl Unsaved {
         };
         if let Some(node) = state.record.rollout.queue.iter().find(is_due).map(|next| next.node.clone()) {
             self.yield_lock_to(moment, &node);
+        }
+    }
+
+    /// One of two voters cannot restart, and its lock would keep the third from joining.
+    fn yield_lock_to_third_voter(&mut self, moment: &Moment<'_>) {
+        let state = &self.next;
+        let is_blocked = state.record.change.as_ref().is_some_and(|lock| {
+            lock.work.upgrade_phase().is_some()
+                && matches!(state.waiting.get(&lock.node), Some(Wait::LastTwoVoters(_)))
+        });
+        if let Some((third, _)) = state.servers.iter().find(|(_, latest)| is_blocked && latest.wants_grant) {
+            self.yield_lock_to(moment, &third.clone());
         }
     }
 

@@ -2,10 +2,11 @@
 
 use super::{Controller, Moment};
 use crate::cluster::disruption::holders::{self, Permit};
-use crate::cluster::disruption::{is_broken, may_begin, may_stop};
+use crate::cluster::disruption::{is_broken, is_stuck, may_begin, may_stop};
 use crate::cluster::permit::{Disruption, TrialTimer};
 use crate::cluster::reasons::{Obstacle, Wait};
 use crate::store::rows::SettingsTrialRow;
+use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::NodeName;
 use std::sync::Arc;
 
@@ -20,6 +21,16 @@ impl Controller {
 
     pub fn is_broken(&self, moment: &Moment<'_>, node: &NodeName) -> bool {
         self.with_view(moment, |view| is_broken(&self.record, view, node))
+    }
+
+    /// As [`Self::is_broken`], but not for a server that waits for its join, or makes progress in it.
+    pub fn has_failed(&self, moment: &Moment<'_>, node: &NodeName) -> bool {
+        let is_new = self.servers.get(node).is_some_and(|it| it.report.record == GateRecord::Fresh)
+            || self.record.change_of(node).is_some_and(|it| Disruption::of(&it.work) == Disruption::Join);
+        self.with_view(moment, |view| {
+            is_broken(&self.record, view, node)
+                && (!is_new || is_stuck(view, node) && !self.waits_for_install(node))
+        })
     }
 
     /// Whether the node reports from an install that its current change has made.

@@ -21,9 +21,7 @@ pub(super) fn works(name: &NodeName, latest: &LastReport) -> bool {
 pub fn is_broken(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bool {
     match view.server(node.as_str()) {
         Some(server) => {
-            failing_ms(view, node) > BROKEN_AFTER_MS
-                || has_no_vote(view, server)
-                || is_off(record, view, server)
+            keeps_failing(view, node) || has_no_vote(view, server) || is_off(record, view, server)
         }
         None => match helper(view, None) {
             Some((_, nodes)) => !is_ready(nodes, node),
@@ -35,6 +33,10 @@ pub fn is_broken(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bo
 /// Whether this server has failed only a moment ago. systemd may be restarting its k3s.
 pub(super) fn has_just_failed(view: &ClusterView<'_>, node: &NodeName) -> bool {
     view.timers.worked_at.contains_key(node) && failing_ms(view, node) <= BROKEN_AFTER_MS
+}
+
+pub(super) fn keeps_failing(view: &ClusterView<'_>, server: &NodeName) -> bool {
+    failing_ms(view, server) > BROKEN_AFTER_MS
 }
 
 pub(super) fn is_overdue(view: &ClusterView<'_>, server: &NodeName) -> bool {
@@ -64,8 +66,13 @@ pub(super) fn has_no_vote(view: &ClusterView<'_>, server: &DeclaredServer) -> bo
     let reports = view.declared.iter().filter_map(|other| view.fresh(&other.name));
     let mut probes =
         reports.flat_map(|it| &it.report.outside).filter(|it| it.address == server.address).peekable();
-    let hangs = probes.peek().is_some() && failing_ms(view, &server.name) > BROKEN_AFTER_MS;
+    let hangs = probes.peek().is_some() && keeps_failing(view, &server.name);
     (latest.is_etcd_down() || hangs) && !probes.any(|probe| probe.peer_port)
+}
+
+/// Its agent runs, but its etcd has not for a minute.
+pub fn stays_down(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
+    has_no_vote(view, server) && is_overdue(view, &server.name)
 }
 
 /// The server is silent, and healthy servers find its ports closed. Without such witnesses, it may only be cut off.

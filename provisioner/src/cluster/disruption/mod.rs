@@ -8,10 +8,11 @@ mod health;
 /// Who holds a permit, and what ends it.
 pub mod holders;
 
-pub use health::{is_broken, is_stuck};
+pub use health::{is_broken, is_stuck, stays_down};
 
 use super::evidence::{ClusterView, DeclaredServer, Others, agreed, others};
 use super::permit::{Disruption, Effect, Purpose, Traits};
+use super::phases::UpgradePhase;
 use super::reasons::{Obstacle, Wait};
 use super::record::{Change, Cluster, Record};
 use health::{has_no_vote, is_off, is_overdue};
@@ -51,7 +52,11 @@ pub fn may_begin(
     let holders = other_holders(record, view, node);
     if let Some(lock) = record.change.as_ref().filter(|lock| lock.node != *node) {
         // The holder may be waiting for this repair. One that only restarts its server can start over afterwards.
-        let yields = !takes_lock || Disruption::of(&lock.work).traits().effect == Effect::Restarts;
+        // One that is reinstalled already joins afterwards.
+        let yields = !takes_lock
+            || Disruption::of(&lock.work).traits().effect == Effect::Restarts
+            || lock.waits_for_install()
+                && view.fresh(&lock.node).is_some_and(|it| it.installation > lock.fence);
         if !(is_repair && yields) {
             return Err(Obstacle::Lock(lock.node.clone(), lock.work.clone()));
         }
@@ -103,7 +108,7 @@ pub fn may_stop(
     let others = others(view, *identity, server)?;
     // One that is joining may be listed at any moment.
     match others.lists(server) {
-        None if !is_joining(record, node) => Ok(()),
+        None if !is_joining(record, view, node) => Ok(()),
         None | Some(_) => check_quorum(record, view, server, kind, others),
     }
 }
@@ -149,8 +154,12 @@ fn check_own(
             (Effect::Leaves, Effect::Joins) => is_off || is_stuck(view, node),
             (_, _) if takes_lock => false,
             (_, _) if purpose != Purpose::OneNode => is_repair,
-            // A restart is how an operator ends the trial of an OS update.
-            (_, Effect::Restarts) => is_repair || change.is_trial(),
+            // A restart is how an operator ends the trial of an OS update, or a download that hangs.
+            (_, Effect::Restarts) => {
+                is_repair
+                    || change.is_trial()
+                    || change.work.upgrade_phase() == Some(UpgradePhase::Fetch) && is_stuck(view, node)
+            }
             (_, _) => is_off || is_repair && is_stuck(view, node),
         };
         if !may_interrupt {
@@ -168,8 +177,16 @@ fn check_own(
         .map_or(Ok(()), |it| Err(Obstacle::Permit(it.node, it.reason)))
 }
 
-fn is_joining(record: &Record, node: &NodeName) -> bool {
-    record.change_of(node).is_some_and(|it| Disruption::of(&it.work) == Disruption::Join)
+/// A join continues after an unlock, and after a reinstall or removal has taken its place.
+fn is_joining(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bool {
+    let change = record.change_of(node);
+    change.is_some_and(|it| Disruption::of(&it.work) == Disruption::Join)
+        || view.reports.get(node).is_some_and(|latest| {
+            latest.is_joining()
+                && !latest.held
+                && !latest.wants_grant
+                && (change.is_some() || latest.report.own.is_some())
+        })
 }
 
 fn own_change(change: &Change) -> Obstacle {
@@ -231,11 +248,14 @@ fn find_exception(
     } else if is_single {
         Some(Clearance::SingleServer)
     } else {
-        // The phases of a change need the other servers anyway.
+        // The phases of a change need the other servers, except those of an upgrade that repairs this one.
         let is_lost = record.lost.contains(&server.name)
+            || kind == Disruption::Upgrade && stays_down(view, server)
             || !takes_lock
                 && has_no_vote(view, server)
-                && (!is_joining(record, &server.name) || is_stuck(view, &server.name));
+                && (health::keeps_failing(view, &server.name)
+                    || record.change_of(&server.name).is_some_and(Change::is_trial))
+                && (!is_joining(record, view, &server.name) || is_stuck(view, &server.name));
         is_lost.then_some(Clearance::LostAnyway)
     }
 }
@@ -252,7 +272,7 @@ fn check_quorum(
     let has_vote = others.lists(server).is_some_and(|member| !member.learner);
     // A server that is joining may get its vote before it restarts.
     let gets_vote = !has_vote
-        && is_joining(record, &server.name)
+        && is_joining(record, view, &server.name)
         && !is_stuck(view, &server.name)
         && !is_off(record, view, server);
     let voters = voters + usize::from(gets_vote);

@@ -27,6 +27,7 @@ use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now};
 use crate::store::rows::{HELD_SETTINGS, SettingsTrialRow};
 use crate::store::{Read, StoreError, Tx, events};
+
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::staged::{SettingsGroup, StagedSettings, is_working};
 use muster_protocol::status::Status;
@@ -56,23 +57,33 @@ impl<'a> SettingsRollout<'a> {
         let Some((machine, status)) = config.machine(name).zip((self.recent_status)(name)) else {
             return Ok(());
         };
+
         for trial in list_trials(tx)? {
             let report = (trial.node == *name).then_some(status);
             self.update_trial(tx, &trial, report)?;
         }
+
         self.note_reverted(tx, machine, status)?;
         let trial = list_trials(tx)?.into_iter().find(|trial| trial.node == *name);
-        // The reply with these settings was lost, and some act as soon as they arrive.
-        if let Some(trial) = trial.as_ref().filter(|trial| status.manifest < Some(trial.manifest))
-            && self.cluster.may_stop(&self.cx.moment(tx, self.now)?, name, Disruption::Settings).is_err()
-        {
-            let mut harmless = kept_settings(tx, config, machine, &machine_row(tx, name)?)?;
-            harmless.copy_group(SettingsGroup::Host, &trial.previous);
-            hold(tx, config, machine, harmless)?;
-            return self.await_new_verdict(tx, trial.clone());
+        // The reply with these settings was lost. Some act as soon as they arrive, and some may have failed since.
+        if let Some(trial) = trial.as_ref().filter(|trial| status.manifest < Some(trial.manifest)) {
+            let sent = kept_settings(tx, config, machine, &machine_row(tx, name)?)?;
+            let mut harmless = sent.clone();
+            for failure in list_failures(tx)?.iter().filter(|it| it.node != *name) {
+                failure.change().withhold(&mut harmless, Some(&trial.previous));
+            }
+            let is_needed =
+                self.cluster.may_stop(&self.cx.moment(tx, self.now)?, name, Disruption::Settings).is_err();
+            if is_needed {
+                harmless.copy_group(SettingsGroup::Host, &trial.previous);
+            }
+            if is_needed || harmless != sent {
+                hold(tx, config, machine, harmless)?;
+                return self.await_new_verdict(tx, trial.clone());
+            }
         }
         let is_retry_due = self.is_retry_due(tx, name)?;
-        if tx.get(HELD_SETTINGS, &held_key(name))?.is_none() && !is_retry_due {
+        if tx.get(HELD_SETTINGS, &held_key(name))?.is_none() && !is_retry_due && trial.is_none() {
             return Ok(());
         }
 
@@ -81,7 +92,16 @@ impl<'a> SettingsRollout<'a> {
         if let Some(trial) = &trial {
             // An upgrade brings options that may correct those that have failed.
             if trial.has_failed && current != kept {
-                hold(tx, config, machine, StagedSettings { image_pulls: current.image_pulls, ..kept })?;
+                // If it ends before its switch, the node must not get the failed ones again.
+                let mut running = kept.clone();
+                if kept
+                    .changes(&trial.previous, SettingsGroup::K3s, machine.role)
+                    .iter()
+                    .any(|it| retry::list_reverted(status).contains(it))
+                {
+                    running.copy_group(SettingsGroup::K3s, &trial.previous);
+                }
+                hold(tx, config, machine, StagedSettings { image_pulls: current.image_pulls, ..running })?;
                 return self.await_new_verdict(tx, trial.clone());
             }
             // An agent tries failed values again only if it has seen the earlier ones in between.
@@ -90,7 +110,8 @@ impl<'a> SettingsRollout<'a> {
             }
         }
         if current == next && !is_retry_due || self.is_starting() {
-            return Ok(());
+            // An edit before there was a cluster may have made its row needless.
+            return hold(tx, config, machine, kept);
         }
         let nodes = self.installed_nodes(tx)?;
         let Some(node) = nodes.iter().find(|node| node.name == name && check_turn(node, &nodes).is_ok())
@@ -200,7 +221,7 @@ impl<'a> SettingsRollout<'a> {
         let awaits_upgrade =
             row.versions.is_some_and(|has| has.k3s != *version && may_follow(&has.k3s, version).is_ok());
         if awaits_upgrade
-            && !self.cluster.is_broken(&self.cx.moment(view, self.now)?, name)
+            && !self.cluster.has_failed(&self.cx.moment(view, self.now)?, name)
             && list_trials(view)?.iter().all(|trial| trial.node != *name || trial.has_failed)
         {
             next.copy_group(SettingsGroup::K3s, &current);

@@ -12,7 +12,7 @@ use crate::machines::settings_trials::{
     LAST_RETRY_KEY, edit_failures, list_failures, list_trials, retry_key, tried_in,
 };
 use crate::store::rows::{SETTINGS_RETRIES, TriedSettings};
-use crate::store::{Read, StoreError, Tx};
+use crate::store::{Read, StoreError, Tx, generation};
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::staged::{SettingsGroup, StagedSettings, TrialVerdict, is_working};
 use muster_protocol::status::Status;
@@ -88,7 +88,6 @@ impl SettingsRollout<'_> {
         let (config, name, reverted) = (&self.cx.config, &machine.name, list_reverted(status));
         if reverted.is_empty()
             || self.is_retry_due(tx, name)?
-            || list_trials(tx)?.iter().any(|trial| trial.node == *name && !trial.has_failed)
             || status.manifest < self.number_manifest(tx, name)?
         {
             return Ok(());
@@ -96,7 +95,12 @@ impl SettingsRollout<'_> {
         let tried = current_settings(tx, config, self.cluster.record(), machine, &machine_row(tx, name)?)?;
         let known: Vec<_> =
             list_failures(tx)?.iter().flat_map(|it| it.change().find_in(&tried, None)).collect();
-        let previous = tried.without(|label| reverted.contains(label) && !known.contains(label));
+        let mut previous = tried.without(|label| reverted.contains(label) && !known.contains(label));
+        // A kernel setting fails minutes before the trial of the options that came with it ends.
+        if list_trials(tx)?.iter().any(|trial| trial.node == *name && !trial.has_failed) {
+            previous.copy_group(SettingsGroup::K3s, &tried);
+        }
+
         let failure = TriedSettings { node: name.clone(), role: machine.role, previous, tried };
         if failure.change().find_in(&failure.tried, None).is_empty() {
             return Ok(());
@@ -104,15 +108,22 @@ impl SettingsRollout<'_> {
         // Before there is a cluster, all nodes get an edit at once. One that was off has not got it yet.
         let is_up = matches!(self.cluster.record().cluster, Cluster::Up { .. });
         for other in config.machines.iter().filter(|it| it.name != *name) {
-            let Some(has) = read_last_manifest(self.cx, tx, &other.name)? else { continue };
+            let (last, generation) = (read_last_manifest(self.cx, tx, &other.name)?, generation(tx)?);
+            if last.is_none() && generation == 0 {
+                continue;
+            }
             let mut kept = kept_settings(tx, config, other, &machine_row(tx, &other.name)?)?;
-            failure.change().withhold(&mut kept, is_up.then_some(&StagedSettings::of(&has)));
+            // A manifest from a backup may have been followed by others.
+            let running = last
+                .filter(|it| is_up && it.number.generation == generation)
+                .map(|it| StagedSettings::of(&it));
+            failure.change().withhold(&mut kept, running.as_ref());
             hold(tx, config, other, kept)?;
         }
         edit_failures(tx, |all| all.push(failure))
     }
 }
 
-fn list_reverted(status: &Status) -> &[String] {
+pub(super) fn list_reverted(status: &Status) -> &[String] {
     status.evidence.settings.as_ref().map_or(&[], |seen| &seen.reverted)
 }

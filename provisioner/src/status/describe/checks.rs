@@ -5,7 +5,9 @@ use crate::api::status::{MachinePart, MachineState};
 use crate::boot::table::BootTable;
 use crate::cluster::evidence::lost_quorum;
 use crate::cluster::identities::may_change_identity;
+use crate::cluster::permit::Disruption;
 use crate::cluster::phases::Work;
+use crate::cluster::reasons::Refusal;
 use crate::config::checked::{MachineConfig, Os};
 use crate::context::Now;
 use crate::machines::admission::take_over;
@@ -101,7 +103,7 @@ impl Sources<'_> {
     }
 
     /// Names the command that replaces the node, once a machine waits that could take its place.
-    fn hint_for_dead_node(&self, now: Now, machine: &MachineConfig) -> String {
+    pub(super) fn hint_for_dead_node(&self, now: Now, machine: &MachineConfig) -> String {
         let name = &machine.name;
         let mut candidates: Vec<_> = self.observed.new_claimants(name, now).collect();
         if candidates.is_empty() {
@@ -131,13 +133,15 @@ impl Sources<'_> {
         if let Some(later) = self.observed.later_installs.describe_identity(name) {
             return Ok(Some(later));
         }
-        // It was off during its removal, and was then adopted under another name.
+        // It was off during its removal, and was then adopted under another name or role.
         let adopted = self.observed.recent_status(name, now, SILENT_MS).filter(|it| it.adopted);
-        if let Some(former) = adopted.and_then(|it| it.node.as_ref()).filter(|former| *former != name) {
+        if let Some((former, role)) = adopted.and_then(|it| it.node.as_ref().zip(it.role))
+            && (former != name || config.machine(name).is_some_and(|it| it.role != role))
+        {
             let hint = format!("run muster-agent leave on it, then muster adopt {name} --ssh USER@HOST");
             return Ok(Some(
                 ConditionCode::ReinstallDue
-                    .because(format!("its agent still runs as {former}"))
+                    .because(format!("its agent still runs as the {role} {former}"))
                     .with_hint(hint),
             ));
         }
@@ -158,10 +162,17 @@ impl Sources<'_> {
         let code = ConditionCode::ReinstallDue;
         Ok(Some(
             match self.cluster.with_view(&moment, |view| may_change_identity(config, record, view, name)) {
-                Ok(()) if record.change.is_none() => {
+                Ok(())
+                    if record.change.is_none()
+                        || config.servers().any(|it| it.name == *name)
+                            && self.cluster.may_begin(&moment, name, Disruption::Reinstall).is_ok() =>
+                {
                     code.because(message).with_hint(format!("muster node reinstall {name}"))
                 }
                 Ok(()) => code.because(format!("{message}; a server is changing first")),
+                Err(why @ Refusal::LostServerIdentity(_)) => {
+                    code.because(format!("{message}; {}", Hinted::of_error(&why).one_line()))
+                }
                 // The successor has its own hint.
                 Err(why) => code.because(format!("{message}; {}", Hinted::of_error(&why).message)),
             },

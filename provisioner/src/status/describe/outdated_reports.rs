@@ -32,10 +32,15 @@ impl Sources<'_> {
             part.state = MachineState::Silent;
             (part.step, part.usage) = Default::default();
             presence.retain(|condition| condition.code != ConditionCode::Silent);
+            let has_started = self.cx.config.servers().any(|it| !self.shutdowns.contains(it.name.as_str()));
+            let hint = match self.cx.config.machine(name).filter(|_| has_started) {
+                Some(machine) => {
+                    format!("{START_HINT}; if it stays off, {}", self.hint_for_dead_node(now, machine))
+                }
+                None => START_HINT.into(),
+            };
             presence.add(
-                ConditionCode::Silent
-                    .because("not seen since its shutdown was ordered")
-                    .with_hint(START_HINT),
+                ConditionCode::Silent.because("not seen since its shutdown was ordered").with_hint(hint),
             );
         } else if part.has_role(Role::Server)
             && part.change.is_none()

@@ -221,6 +221,7 @@ pub(crate) fn latest(n: u8, report: ServerReport) -> LastReport {
         prepared: None,
         systems: None,
         installation: FENCE,
+        is_former: false,
         seen_fence: Number::default(),
     }
 }
