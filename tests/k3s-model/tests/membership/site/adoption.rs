@@ -16,7 +16,11 @@ use muster_protocol::sync::SyncRequest;
 impl Site {
     pub(super) fn adopt(&mut self, place: usize) -> Result<(), String> {
         let (at, name) = (self.holder(place), self.name(place));
-        if self.is_off(at) || !self.reaches_provisioner(at) || !self.keeps_system(place) {
+        if self.is_off(at)
+            || !self.reaches_provisioner(at)
+            || !self.keeps_system(place)
+            || self.machines[at].disk.contents == Contents::Dead
+        {
             return Err("ssh fails".into());
         }
         let key = self.machines[at].firmware_key.clone();

@@ -160,7 +160,12 @@ impl Site {
         let disk = &choose::choose(&order.disk, &disks)?.disk;
         choose::not_data(disk, &claimed.manifest.get().data_disks)?;
         let marker = self.marker_on(at).filter(|_| disk.marker_order.is_some());
-        if choose::begin_by_marker(order, TRUST.cluster, marker)?.is_none() {
+        let begin = choose::begin_by_marker(order, TRUST.cluster, marker)?;
+        if matches!(begin, Some(choose::Begin::Done)) {
+            image.writing = self.installed_on(at);
+            return Ok(());
+        }
+        if begin.is_none() {
             choose::permit(order, disk, TRUST.cluster, disk.contents.as_ref().unwrap(), marker)?;
             self.check_image(order.image);
         }

@@ -59,6 +59,10 @@ pub(crate) struct Witness {
     /// When each server's agent last ran.
     ran_at: BTreeMap<NodeName, u64>,
     split_since: Option<u64>,
+    /// The provisioner went back to a backup from before the cluster.
+    is_cluster_forgotten: bool,
+    /// The machines that were about to stop then, and until when. To the backup, that is a fault.
+    forgotten_stops: BTreeMap<usize, u64>,
     /// When a member was last healthy.
     quorum_at: u64,
 }
@@ -106,16 +110,40 @@ impl Site {
     /// Call this also when a cable returns, because a node may act on that within the same second.
     pub(super) fn note_votes(&mut self) {
         for (id, node) in self.nodes.iter().enumerate() {
-            if self.votes(node) && !self.is_about_to_stop(node) {
+            let is_forgotten = self.witness.forgotten_stops.get(&node.at).is_some_and(|due| self.now <= *due);
+            if self.votes(node) && (is_forgotten || !self.is_about_to_stop(node)) {
                 self.witness.voted_at.insert(id, self.now);
             }
         }
     }
 
+    /// Call this when the provisioner has gone back to a backup.
+    pub(super) fn forget_since_backup(&mut self) {
+        let due = |node: &Node| {
+            node.run.stop.as_ref().map(|(due, _)| *due).or(self.machines[node.at].plug_cycles_at)
+        };
+        self.witness.forgotten_stops =
+            self.nodes.iter().filter_map(|node| Some((node.at, due(node)?))).collect();
+        self.witness.is_cluster_forgotten = !self.service.record().has_begun();
+        // A restore of the cluster that has reached nobody has not happened.
+        let saved = self.service.record().restore.as_ref().map(|it| it.fence);
+        self.owner.last_restore =
+            self.nodes.iter().map(|it| it.local.restored).chain(saved).max().unwrap_or_default();
+        self.witness.failed_values.clear();
+        self.witness.failed_images.clear();
+    }
+
     /// Call this once a second.
     pub(super) fn watch(&mut self, events: &[Event]) {
         if self.world.count_clusters() > 1 + self.witness.ordered_clusters {
-            self.violate("a second cluster was made".into());
+            let installs = (0..self.machines.len()).filter_map(|at| self.installed_on(at));
+            let members = installs.filter(|id| self.world.membership(self.nodes[*id].slot).is_some()).count();
+            // Neither the store nor any server's disk has a trace of the first one.
+            if std::mem::take(&mut self.witness.is_cluster_forgotten) && members == 1 {
+                self.witness.ordered_clusters += 1;
+            } else {
+                self.violate("a second cluster was made".into());
+            }
         }
         for event in events {
             if let Event::Promoted { member } = event {
@@ -223,12 +251,27 @@ impl Site {
             .as_ref()
             .is_some_and(|it| Disruption::of(&it.work) == Disruption::Join);
         // Two voters are less reliable than one, and neither can leave.
-        let is_excused = !self.owner.excepted.is_empty() || self.witness.ordered_clusters > 0;
+        let is_excused = !self.owner.excepted.is_empty()
+            || self.witness.ordered_clusters > 0
+            || self.owner.has_confirmed_recovery;
         let lacks_third = self.witness.ran_at.values().filter(|at| self.now - **at <= SILENT_MS).count() < 3;
         if grants && self.count_voters() == 1 && lacks_third && !is_excused {
             return self.violate("a second server joins without a third".into());
         }
-        if grants && fence <= heard.filter_map(|node| Some(node.numbers.grant?.number)).max() {
+        // With a late report, a node can get the lock and its grant in one step.
+        let holder = self.find_lock().map(|(_, holder)| holder);
+        let is_new = |node: &Node| {
+            node.numbers.grant.map(|it| it.number) == fence
+                && Some(node.name()) == holder.as_ref()
+                && self.witness.last_delay_at == Some(self.now)
+        };
+        if grants
+            && fence
+                <= heard
+                    .filter(|node| !is_new(node))
+                    .filter_map(|node| Some(node.numbers.grant?.number))
+                    .max()
+        {
             self.violate("a lock repeats a number".into());
         }
     }
@@ -238,8 +281,13 @@ impl Site {
         let node = &self.nodes[id];
         let has_last_days =
             node.certificates_end.is_some_and(|end| end < self.service.clock().unix() + 7 * DAY_S);
+        let asks_nobody = has_last_days || cause.ends_with("previous settings") && !node.has_permit();
         if !has_last_days && !self.is_about_to_stop(node) {
             self.check_quorum_without(id, cause);
+        }
+        // Others know of such a stop no sooner than of a fault.
+        if !asks_nobody {
+            self.witness.voted_at.remove(&id);
         }
         self.note_stop(id, cause);
     }
@@ -259,7 +307,7 @@ impl Site {
         let stays = |(other, at): &(&usize, &u64)| **other != id && self.now - **at <= unknown_ms;
         let (staying, all) = (self.witness.voted_at.iter().filter(stays).count(), self.count_voters());
         // After so long without a leader, a restart costs nothing that anybody had, even if an election has just begun.
-        let has_quorum = self.now - self.witness.quorum_at <= NO_QUORUM_MS;
+        let has_quorum = self.now - self.witness.quorum_at < NO_QUORUM_MS;
         let is_teardown = self.witness.teardown_at.is_some_and(|at| self.now - at <= LONGEST_DELAY_MS);
         if all > 1 && has_quorum && !is_teardown && self.votes(&self.nodes[id]) && staying < quorum(all) {
             self.violate(format!(
@@ -269,10 +317,10 @@ impl Site {
         }
     }
 
-    /// `muster cluster stop` gives up the quorum on purpose.
+    /// `muster cluster stop` gives up the quorum on purpose. Like a fault, it may overtake a permit.
     pub(super) fn note_stop(&mut self, id: usize, cause: &str) {
         self.log(format!("{} stops: {cause}", self.nodes[id].name()));
-        self.witness.voted_at.remove(&id);
+
         self.witness.stopped.push(self.nodes[id].at);
     }
 
@@ -314,7 +362,7 @@ impl Site {
 && self.service.store().get(CURRENT, &format!("manifest/{}", node.name())).unwrap().map(|it| it.number) == status.manifest
 && let Some(trials) = &node.trials
         {
-            let running = list_fatal_values(&StagedSettings::of(node.manifest()));
+            let running = list_fatal_values(&trials.usable(trials.wanted.clone(), node.role()));
             self.witness.failed_values.extend(&list_fatal_values(&trials.wanted) - &running);
         }
         let other = status.systems.as_ref().and_then(|systems| systems.other.as_ref());

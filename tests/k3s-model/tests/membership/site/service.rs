@@ -194,7 +194,9 @@ impl Service {
     pub(super) fn register(&self, kind: ArtifactKind, version: &str, n: u8) {
         let file = ArtifactFile { path: "index".into(), mode: 0o755, digest: Digest([n; 32]), bytes: 1 };
         let row = ArtifactRow::new(kind, Arch::X86_64, version, vec![file], n.into());
-        let recipe = self.config().image.clone();
+        let mut recipe = self.config().image.clone();
+        // Only an image for arm64 has that.
+        recipe.spark = None;
         self.save_artifact(&ArtifactRow { recipe, supports_discovery: true, mounts_data_disks: true, ..row });
     }
 

@@ -321,3 +321,264 @@ fn a_second_server_can_be_recovered_if_the_first_dies_right_after_its_promotion(
         &[Ask(AddModule), Wait(9), AwaitProgress(1), Wait(3), AwaitProgress(5), Suffer(DeadMachine(4))],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_worker_install_of_a_promoted_node_is_no_third_server() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Suffer(PowerOff(2)),
+            Ask(Grow),
+            Ask(Rename(2)),
+            Wait(200),
+            Suffer(Blackout { switch_s: 0, has_links: true }),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_reinstalled_server_lets_the_third_one_be_reinstalled() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Grow),
+            AwaitProgress(4),
+            AwaitProgress(10),
+            Ask(FollowHints),
+            Wait(24),
+            Ask(NewAddress(1)),
+            Wait(3),
+            AwaitProgress(2),
+            Ask(Node(Cancel, 1)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_approval_does_not_hide_that_a_node_runs() {
+    check(Shape::new(5, 1), &[Ask(Approve(5)), Ask(NewPc(5))]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_machine_that_stays_off_after_a_cluster_stop_gets_a_hint() {
+    check(
+        Shape { adopted: 1, ..Shape::new(1, 0) },
+        &[Ask(StopCluster), Suffer(DeadMachine(1)), Ask(Node(NodeAction::Reboot, 2))],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_second_server_that_joins_after_an_unlock_is_not_stopped() {
+    check(
+        NEW_CLUSTER,
+        &[AwaitProgress(12), Wait(23), Suffer(LossyNetwork), Wait(5), Ask(Unlock), Ask(Rename(1)), Wait(15)],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_removed_install_that_is_approved_under_another_name_can_be_reinstalled() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Suffer(EndAll),
+            Ask(Node(NodeAction::Rollback, 3)),
+            Wait(180),
+            Ask(Node(NodeAction::Remove, 3)),
+            AwaitProgress(7),
+            Ask(Rename(0)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_that_was_removed_during_its_rename_can_be_added_again() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Suffer(SlowStops { seconds: 42 }),
+            Ask(Rename(3)),
+            AwaitProgress(8),
+            Ask(Node(Cancel, 3)),
+            Ask(Node(NodeAction::Remove, 3)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_hint_powers_off_a_server_that_the_quorum_needs() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(PowerOff(2)),
+            Wait(29),
+            Ask(NewPc(2)),
+            Suffer(RestartProvisioner),
+            AwaitProgress(2),
+            Suffer(DeadDisk(1)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_join_that_has_waited_for_the_first_server_is_not_stuck() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Suffer(PowerOff(0)),
+            Wait(7),
+            Suffer(EndAll),
+            Wait(32),
+            AwaitProgress(8),
+            AwaitProgress(3),
+            Suffer(PowerOff(4)),
+            Wait(25),
+            Wait(187),
+            Ask(AddModule),
+            Wait(124),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_second_upgrade_repairs_a_server_that_the_quorum_needs() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Suffer(EndAll),
+            Wait(34),
+            Ask(Upgrade),
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(22),
+            Suffer(DeadDisk(2)),
+            Ask(Upgrade),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_adopted_agent_with_its_former_role_gets_a_hint() {
+    check(
+        WITH_ADOPTED,
+        &[Ask(Node(NodeAction::Remove, 4)), Suffer(PowerOff(4)), AwaitProgress(8), Ask(SwapRoles(4, 0))],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_whose_k3s_has_just_crashed_is_not_lost_anyway() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(180),
+            Suffer(DeadMachine(1)),
+            AwaitProgress(8),
+            Suffer(KillK3s(2)),
+            Wait(6),
+            Ask(Node(NodeAction::CutPower, 2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cancelled_promotion_is_no_third_server() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Suffer(PowerOff(1)),
+            Ask(Grow),
+            AwaitProgress(7),
+            Ask(Reinstall(2)),
+            AwaitProgress(2),
+            Suffer(EndAll),
+            AwaitProgress(3),
+            Ask(Node(Cancel, 1)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_removed_install_does_not_block_the_machine_that_its_disk_has_moved_to() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(Node(NodeAction::Remove, 2)),
+            AwaitProgress(5),
+            Suffer(MoveDisk(2)),
+            AwaitProgress(5),
+            Ask(FollowHints),
+            Wait(7),
+            AwaitProgress(4),
+            Ask(FollowHints),
+            Suffer(Blackout { switch_s: 240, has_links: false }),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_is_starting_after_a_blackout_is_not_lost_anyway() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(RemoveAndErase(0)),
+            AwaitProgress(5),
+            AwaitProgress(4),
+            Suffer(Blackout { switch_s: 0, has_links: false }),
+            AwaitProgress(10),
+            Wait(5),
+            Ask(Node(NodeAction::CutPower, 2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_switch_is_remembered_although_a_newer_version_was_applied() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(13),
+            Wait(27),
+            Wait(19),
+            AwaitProgress(5),
+            Ask(Upgrade),
+            Wait(7),
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(7),
+            Ask(UpgradeWithOption),
+            Wait(2),
+            Ask(Node(Cancel, 0)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_join_that_has_waited_for_the_switch_is_not_stuck() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Ask(RestoreCluster),
+            Wait(73),
+            Ask(NewPc(2)),
+            Ask(AddModule),
+            AwaitProgress(3),
+            AwaitProgress(3),
+            AwaitProgress(5),
+            Suffer(Blackout { switch_s: 600, has_links: false }),
+        ],
+    );
+}

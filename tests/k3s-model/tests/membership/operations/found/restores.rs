@@ -202,3 +202,403 @@ fn a_restore_spares_such_a_node_if_it_boots_first() {
         [Suffer(PowerOff(1)), Ask(Reinstall(1)), Wait(120), Ask(SaveBackup), Ask(Node(Cancel, 1))];
     check(Shape::new(1, 1), &[&cancelled[..], &[Ask(RestoreProvisioner)]].concat());
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_cluster_is_created_although_its_only_server_was_excepted() {
+    check(
+        Shape { adopted: 1, ..Shape::new(1, 0) },
+        &[Suffer(DeadDisk(0)), Wait(214), Ask(Abandon(0)), Ask(Without(0))],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn status_asks_for_the_confirmation_of_a_recovery() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(DeadMachine(0)),
+            Ask(Node(NodeAction::Reboot, 0)),
+            Suffer(DeadDisk(2)),
+            AwaitProgress(5),
+            AwaitProgress(2),
+            Suffer(MoveDisk(1)),
+            AwaitProgress(3),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_install_after_the_backup_gets_its_upgrade() {
+    check(NEW_CLUSTER, &[Ask(SaveBackup), Wait(156), Ask(Upgrade), Ask(RestoreProvisioner)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_backup_from_before_the_cluster_still_stages_settings() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(SaveBackup),
+            Wait(29),
+            Wait(36),
+            Ask(RestoreProvisioner),
+            Ask(AddFatal(Harm::CrashesKernel)),
+            AwaitProgress(9),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_on_a_former_worker_install_gets_a_hint() {
+    check(Shape::new(1, 2), &[Ask(AddArgument), Ask(Grow), AwaitProgress(8), Suffer(DeadDisk(0))]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_install_with_a_name_that_the_backup_lacks_can_be_replaced() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Ask(Rename(0)),
+            Wait(34),
+            Wait(4),
+            Wait(7),
+            Ask(RestoreProvisioner),
+            AwaitProgress(5),
+            Ask(Rename(0)),
+            Wait(188),
+            Suffer(PowerOff(0)),
+            AwaitProgress(8),
+            Suffer(PowerCycle(5)),
+            Wait(94),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_backup_of_the_init_recognises_a_reinstalled_first_server() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(20),
+            Ask(SaveBackup),
+            Wait(30),
+            Wait(35),
+            Ask(Reinstall(4)),
+            AwaitProgress(14),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_replaced_later_install_is_not_offered_for_approval() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(PowerOff(1)),
+            Wait(38),
+            Ask(NewPc(1)),
+            AwaitProgress(7),
+            Wait(5),
+            Suffer(EndAll),
+            Wait(167),
+            Ask(Reinstall(1)),
+            Wait(10),
+            Ask(RestoreProvisioner),
+            AwaitProgress(9),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_teardown_reaches_an_install_that_is_newer_than_the_backup() {
+    check(WITH_ADOPTED, &[Ask(Reinstall(2)), Wait(137), Ask(RestoreProvisioner), Ask(Destroy)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_cluster_whose_only_voter_dies_during_a_join_can_be_abandoned() {
+    check(NEW_CLUSTER, &[Wait(33), Suffer(MoveDisk(4)), Suffer(DeadMachine(4))]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_lost_server_with_a_new_address_gets_a_hint() {
+    check(
+        Shape::new(1, 2),
+        &[Ask(Grow), AwaitProgress(8), Ask(Node(Cancel, 1)), Ask(NewAddress(1)), Ask(RestoreCluster)],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_init_that_began_after_the_backup_continues() {
+    check(
+        NEW_CLUSTER,
+        &[Wait(13), Ask(SaveBackup), Ask(AddFatal(Harm::StopsK3s)), Wait(13), Ask(PutStoreBack)],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_later_install_with_an_older_k3s_gets_its_upgrade() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Ask(UpgradeWithOption),
+            Wait(30),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            AwaitProgress(7),
+            Ask(SaveBackup),
+            Ask(Reinstall(1)),
+            Wait(165),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_later_install_does_not_bring_back_the_mac_address_of_its_predecessor() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(NewAddress(0)),
+            Wait(23),
+            Suffer(CutFromProvisioner(3)),
+            Wait(178),
+            Ask(NewPc(3)),
+            Wait(165),
+            Ask(RestoreProvisioner),
+            Wait(79),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_os_update_of_one_of_two_voters_lets_the_third_join() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(UpdateOs { is_bad: false }),
+            AwaitProgress(10),
+            Ask(SaveBackup),
+            Suffer(PowerOff(0)),
+            AwaitProgress(3),
+            Ask(Node(NodeAction::Remove, 0)),
+            Wait(33),
+            Ask(PutStoreBack),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_removal_in_a_backup_spares_a_later_install() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(Node(NodeAction::Remove, 0)),
+            Ask(SaveBackup),
+            Ask(Node(Cancel, 3)),
+            Wait(7),
+            AwaitProgress(4),
+            Ask(RestoreProvisioner),
+            Wait(35),
+            Suffer(DeadDisk(3)),
+            AwaitProgress(6),
+            Ask(RestoreProvisioner),
+            Wait(33),
+            AwaitProgress(8),
+            Ask(NewPc(3)),
+            Wait(4),
+            AwaitProgress(8),
+            Wait(91),
+            Wait(33),
+            Ask(PutStoreBack),
+            Wait(6),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_later_install_is_drained_under_its_own_name() {
+    check(Shape::new(1, 2), &[Ask(Rename(1)), AwaitProgress(9), Ask(Grow), Ask(PutStoreBack)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_backup_of_a_restore_recognises_a_later_one() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(AddArgument),
+            Wait(54),
+            Wait(35),
+            Ask(RestoreCluster),
+            Wait(7),
+            Ask(SaveBackup),
+            Ask(RestoreCluster),
+            AwaitProgress(4),
+            Ask(PutStoreBack),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_waits_for_its_k3s() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(WrongClock { at: 2, offset_s: 2592000 }),
+            Ask(RestoreCluster),
+            Ask(UpgradeWithOption),
+            AwaitProgress(1),
+            Suffer(ProvisionerLosesClock),
+            Ask(RestoreCluster),
+            Wait(122),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_worker_that_became_a_voter_after_the_backup_is_not_stopped() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Grow),
+            Ask(Reinstall(2)),
+            AwaitProgress(7),
+            Wait(38),
+            Ask(RestoreProvisioner),
+            Wait(7),
+            Ask(Rename(1)),
+            Wait(25),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_whose_download_cannot_begin_can_be_rebooted() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(SaveBackup),
+            Ask(Rename(0)),
+            Wait(16),
+            Ask(UpgradeWithOption),
+            AwaitProgress(1),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_install_order_follows_the_name_that_the_disk_has() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Ask(Rename(2)),
+            Wait(120),
+            Ask(Rename(2)),
+            Suffer(PowerOff(2)),
+            Ask(RestoreProvisioner),
+            Wait(10),
+            Ask(Rename(2)),
+            Wait(180),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_later_install_whose_join_is_stuck_can_be_reinstalled() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(SaveBackup),
+            Wait(26),
+            Ask(UpdateOs { is_bad: true }),
+            Ask(RestoreProvisioner),
+            Wait(207),
+            Ask(Reinstall(2)),
+            Wait(20),
+            AwaitProgress(6),
+            Ask(RestoreProvisioner),
+            Wait(37),
+            Ask(FollowHints),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_hint_reinstalls_the_predecessor_of_a_later_install() {
+    check(
+        Shape::new(1, 2),
+        &[
+            AwaitProgress(6),
+            Ask(Node(NodeAction::Remove, 1)),
+            Wait(15),
+            Ask(NewPc(1)),
+            AwaitProgress(10),
+            Suffer(EndAll),
+            Wait(12),
+            Ask(RestoreProvisioner),
+            AwaitProgress(7),
+            Ask(FollowHints),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_approval_of_a_later_install_ends_the_reinstall_of_its_predecessor() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Grow),
+            AwaitProgress(2),
+            Wait(2),
+            Wait(14),
+            Wait(16),
+            Ask(DeclareNewPc(2)),
+            Ask(NewPc(1)),
+            Wait(79),
+            Ask(RestoreProvisioner),
+            AwaitProgress(4),
+            Wait(187),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_member_list_of_an_old_server_permits_no_stop() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Ask(RestoreCluster),
+            Wait(73),
+            Ask(NewPc(2)),
+            Wait(150),
+            Ask(AddModule),
+            Suffer(Blackout { switch_s: 600, has_links: false }),
+        ],
+    );
+}

@@ -1,5 +1,7 @@
 //! Faults of rollouts and their trials.
 
+use muster::api::rollout::RolloutAction;
+
 use super::*;
 
 #[test]
@@ -314,6 +316,314 @@ fn a_module_that_works_does_not_clear_the_proxy_that_failed_with_it() {
             Ask(Node(NodeAction::Reinstall, 3)),
             Ask(Node(Cancel, 3)),
             Wait(36),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_ended_upgrade_does_not_bring_a_failed_option_back() {
+    check(
+        Shape::new(3, 0),
+        &[Ask(AddFatal(Harm::StopsK3s)), Wait(199), Ask(UpgradeWithOption), Wait(36), Ask(Reinstall(0))],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_install_does_not_get_an_argument_that_the_other_servers_have_dropped() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(99),
+            Ask(Reinstall(0)),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            Wait(18),
+            Wait(112),
+            Ask(Rename(0)),
+            AwaitProgress(2),
+            Suffer(HangKubelet(0)),
+            Ask(Unlock),
+            AwaitProgress(5),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            Wait(16),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_manifest_in_a_backup_does_not_excuse_a_failed_value() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Wait(4),
+            AwaitProgress(7),
+            Ask(SaveBackup),
+            Wait(193),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_failed_trial_follows_a_rename() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Wait(13),
+            Suffer(FlakyProbes),
+            Wait(2),
+            Wait(11),
+            Ask(NewAddress(2)),
+            Wait(60),
+            Wait(39),
+            AwaitProgress(11),
+            Ask(Node(Cancel, 0)),
+            AwaitProgress(7),
+            Ask(AddFatal(Harm::CrashesKernel)),
+            AwaitProgress(4),
+            AwaitProgress(6),
+            Suffer(PowerOff(0)),
+            Suffer(EndAll),
+            AwaitProgress(7),
+            Wait(9),
+            Ask(Rename(3)),
+            Wait(34),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_has_never_started_gets_new_options_only_with_its_upgrade() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(UpgradeWithOption),
+            Ask(Node(Cancel, 0)),
+            Wait(19),
+            Ask(Grow),
+            AwaitProgress(11),
+            Ask(RestoreProvisioner),
+            Ask(UpgradeWithOption),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_network_file_is_reverted_while_k3s_is_stopped() {
+    check(
+        Shape::new(1, 2),
+        &[
+            AwaitProgress(4),
+            Suffer(CutFromPeers(3)),
+            Wait(9),
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Wait(17),
+            Ask(Upgrade),
+            AwaitProgress(4),
+            Suffer(CutFromProvisioner(1)),
+            AwaitProgress(9),
+            Wait(178),
+            Ask(Rename(1)),
+            Wait(27),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_node_waits_for_settings_that_it_has() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(3),
+            AwaitProgress(5),
+            Ask(AddFatal(Harm::CrashesKernel)),
+            Wait(19),
+            Ask(Rollout(RolloutAction::Retry)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_retry_restarts_a_k3s_that_has_just_been_reverted() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Ask(AddArgument),
+            Ask(AddFatal(Harm::BreaksProxy)),
+            Wait(17),
+            Ask(RemoveAndErase(1)),
+            AwaitProgress(3),
+            AwaitProgress(9),
+            Suffer(DeadMachine(2)),
+            AwaitProgress(6),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_thaw_does_not_spread_a_reverted_network_file() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Wait(4),
+            Wait(8),
+            Ask(SaveBackup),
+            AwaitProgress(5),
+            AwaitProgress(3),
+            Wait(2),
+            AwaitProgress(1),
+            Wait(18),
+            Ask(PutStoreBack),
+            AwaitProgress(8),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_install_does_not_get_the_failed_proxy_that_a_trial_removes() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Suffer(CrashProvisioner),
+            Wait(7),
+            Wait(23),
+            Wait(4),
+            Suffer(RestartProvisioner),
+            Wait(9),
+            Ask(AddFatal(Harm::BreaksProxy)),
+            Wait(13),
+            Ask(AddWorker { has_data: false }),
+            AwaitProgress(10),
+            Wait(39),
+            Wait(2),
+            Ask(FollowHints),
+            AwaitProgress(11),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_install_does_not_get_a_failed_value_that_was_deleted() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Ask(Node(NodeAction::Remove, 0)),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            Wait(7),
+            Ask(UpgradeWithOption),
+            AwaitProgress(12),
+            AwaitProgress(7),
+            Ask(RestoreCluster),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_node_does_not_get_a_failed_value_when_it_is_deleted() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Upgrade),
+            AwaitProgress(9),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            Wait(4),
+            Suffer(PowerOff(2)),
+            Ask(UpgradeWithOption),
+            AwaitProgress(8),
+            Ask(RestoreProvisioner),
+            AwaitProgress(2),
+            Ask(Node(Cancel, 0)),
+            AwaitProgress(10),
+            AwaitProgress(4),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_trial_in_a_backup_needs_a_new_permit() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(AddFatal(Harm::CutsNetwork)),
+            AwaitProgress(10),
+            Ask(SaveBackup),
+            Wait(26),
+            Ask(FollowHints),
+            Suffer(PowerOff(1)),
+            Wait(37),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn kernel_settings_from_a_backup_reach_one_server_at_a_time() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(AddFatal(Harm::CrashesKernel)),
+            Ask(SaveBackup),
+            AwaitProgress(1),
+            Wait(71),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_upgrade_does_not_bring_back_what_a_trial_removes() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Suffer(HangKubelet(0)),
+            Wait(23),
+            Wait(6),
+            AwaitProgress(7),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            Wait(6),
+            Ask(Upgrade),
+            Wait(3),
+            Ask(AddFatal(Harm::StopsK3s)),
+            AwaitProgress(4),
+            AwaitProgress(1),
+            Ask(AddArgument),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_module_that_has_crashed_its_node_does_not_spread_while_the_trial_continues() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(38),
+            Ask(AddFatal(Harm::CrashesKernel)),
+            Wait(5),
+            Wait(13),
+            Suffer(RewindVm { at: 1, hangs: true }),
+            Wait(129),
+            Suffer(DeadMachine(0)),
+            AwaitProgress(1),
+            Suffer(KillK3s(1)),
+            Wait(19),
         ],
     );
 }

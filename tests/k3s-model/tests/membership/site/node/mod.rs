@@ -142,6 +142,10 @@ impl Node {
             || self.run.runner.as_ref().is_some_and(|it| it.verdict(self) == TrialVerdict::Trying)
     }
 
+    pub(super) fn has_permit(&self) -> bool {
+        self.run.runner.as_ref().is_some_and(|it| it.permitted_at_ms.is_some())
+    }
+
     /// As `Root::manifest`.
     fn read_manifest(&mut self) {
         self.local.manifest = self.signed.clone();

@@ -10,6 +10,7 @@ use muster_protocol::etcd::ServerReport;
 use muster_protocol::signed::{Accepted, Recipient, Signed, SignedBy, Statement, Verified};
 use muster_protocol::status::Status;
 use muster_protocol::sync::{SyncReply, SyncRequest};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A message that takes longer is lost with its connection.
@@ -27,6 +28,8 @@ pub(crate) struct Uplink {
     /// These arrive at that time. Nobody waits for the reply to a late report.
     late_report: Option<(u64, Box<SyncRequest>)>,
     late_reply: Option<(u64, Box<(SyncRequest, SyncReply)>)>,
+    /// What the provisioner knew when it sent that reply.
+    known_failures: BTreeSet<String>,
 }
 
 impl Site {
@@ -44,7 +47,10 @@ impl Site {
             uplink.late_report = Some((due, Box::new(request.clone())));
         }
         match reply.filter(|_| !std::mem::take(&mut uplink.loses_next_reply) && !loses_reply) {
-            Some(reply) if delays_reply => uplink.late_reply = Some((due, Box::new((request, reply)))),
+            Some(reply) if delays_reply => {
+                uplink.known_failures.clone_from(&self.witness.failed_values);
+                uplink.late_reply = Some((due, Box::new((request, reply))))
+            }
             reply => self.handle_reply(id, request, reply),
         }
     }
@@ -58,7 +64,10 @@ impl Site {
         if let Some((_, exchange)) = self.nodes[id].run.uplink.late_reply.take_if(|(due, _)| *due <= self.now)
         {
             self.witness.last_delay_at = Some(self.now);
+            let known = &self.witness.failed_values & &self.nodes[id].run.uplink.known_failures;
+            let all = std::mem::replace(&mut self.witness.failed_values, known);
             self.handle_reply(id, exchange.0, Some(through_wire(&exchange.1)));
+            self.witness.failed_values = all;
         }
     }
 

@@ -1,5 +1,6 @@
 //! Restores of the provisioner and of the cluster, and the recovery from a lost quorum.
 
+use super::{Confirmation, ErasingCommand};
 use crate::site::Site;
 use crate::site::node::Node;
 use k3s_model::cluster::quorum;
@@ -14,6 +15,7 @@ use muster_protocol::wire;
 impl Site {
     pub(crate) fn save_backup(&mut self) {
         self.owner.backup = Some(self.service.copy_rows());
+        self.owner.confirmed_in_backup.clone_from(&self.owner.confirmations);
         (0..self.nodes.len()).find_map(|id| self.save_snapshot(Server(id)));
     }
 
@@ -34,9 +36,12 @@ impl Site {
         self.owner.has_restored_provisioner = true;
         self.owner.colleagues.removed.clear();
         self.owner.has_put_store_back |= !renumbers;
+        let revived = self.owner.confirmed_in_backup.iter().filter(|_| !renumbers);
+        self.owner
+            .confirmations
+            .extend(revived.map(|it| Confirmation { command: ErasingCommand::OldStore, ..*it }));
         self.service.restore(rows, generation);
-        self.witness.failed_values.clear();
-        self.witness.failed_images.clear();
+        self.forget_since_backup();
         // The backup may hold an order to update.
         self.owner
             .retried_images
@@ -46,7 +51,11 @@ impl Site {
 
     pub(super) fn apply_lost_file(&mut self) -> Result<(), String> {
         let Some(text) = self.owner.lost_file.clone() else { return Ok(()) };
-        self.apply(|file| *file = super::file::File::parse(&text))?;
+        self.apply(|file| {
+            // An upgrade since the restore cannot be undone.
+            let applied = std::mem::replace(file, super::file::File::parse(&text));
+            file.set_patch(file.patch().max(applied.patch()));
+        })?;
         self.owner.lost_file = None;
         Ok(())
     }
@@ -99,7 +108,13 @@ impl Site {
             (0..self.places()).filter(|place| self.entry(*place).role == Role::Server).collect();
         let turn = self.world.count_clusters() % servers.len();
         servers.rotate_left(turn);
-        let place = *servers.iter().min_by_key(|place| self.machines[self.holder(**place)].is_dead).unwrap();
+        let last = self.service.record().restore_order().map(|order| order.first.clone());
+        let place = *servers
+            .iter()
+            .min_by_key(|place| {
+                (self.machines[self.holder(**place)].is_dead, Some(self.name(**place)) == last)
+            })
+            .unwrap();
         // The model needs only the snapshot's number, and an empty box for that server's key.
         let keys = wire::decode(&[[1].as_slice(), &[0; 54]].concat()).unwrap();
         let mut from = FromSnapshot { digest: Digest([0; 32]), bytes: snapshot as u64, keys };

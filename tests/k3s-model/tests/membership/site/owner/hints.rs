@@ -3,8 +3,10 @@
 
 use super::requests::{Request, WINDOW};
 use crate::site::Site;
+use crate::site::faults::Fault;
 use crate::site::machine::mac;
 use crate::site::node::FATAL;
+use crate::site::node::Node;
 use muster::api::admission::Approve;
 use muster::api::node::NodeAction;
 use muster::api::rollout::RolloutAction;
@@ -79,8 +81,20 @@ impl Site {
                 .for_each(|at| self.switch_off(at));
         } else if says("power it off") {
             let (name, holder) = (self.name(named?), self.holder(named?));
-            let mut running = self.nodes.iter().filter(|node| node.run.is_on && *node.name() == name);
-            self.switch_off(running.find(|node| node.at != holder || !says("or wait"))?.at);
+            let address = self.entry(named?).address.map(|it| it.address);
+            let running = self
+                .nodes
+                .iter()
+                .filter(|node| node.run.is_on && (*node.name() == name || Some(node.address()) == address));
+            self.switch_off(
+                running
+                    .filter(|node| node.at != holder || !says("or wait"))
+                    .min_by_key(|node| node.at == holder)?
+                    .at,
+            );
+        } else if says("connect a system disk") && self.machines[self.holder(named?)].is_dead {
+            // The entry already names another machine, so the owner replaces both.
+            return Some(self.replace_machine(named?));
         } else if says("correct `disk`") {
             let key = format!("machine/{}/disk", place?);
             return Some(self.apply(|file| file.remove(&key)));
@@ -90,18 +104,20 @@ impl Site {
         } else if says("muster-agent leave") {
             self.reset_own_system(self.holder(named?));
         } else if says("restore them in cluster.toml") {
-            let (held, config) =
-                (self.service.config().held_identities.clone(), self.service.config().clone());
-            return Some(self.apply(|file| {
-                for (place, entry) in config
-                    .machines
-                    .iter()
-                    .enumerate()
-                    .filter(|(_, it)| held.iter().any(|held| held.from.name == it.name))
-                {
-                    file.set_identity(place, &entry.name, entry.role, entry.address);
-                }
-            }));
+            let (place, entry) = (named?, self.entry(named?).clone());
+            let all = self.service.config().machines.clone();
+            // A swap of roles can only be undone as a whole.
+            return Some(
+                self.apply(|file| file.set_identity(place, &entry.name, entry.role, entry.address)).or_else(
+                    |_| {
+                        self.apply(|file| {
+                            all.iter().enumerate().for_each(|(place, it)| {
+                                file.set_identity(place, &it.name, it.role, it.address)
+                            })
+                        })
+                    },
+                ),
+            );
         } else if says("if it has a fresh OS") && self.node(named?).is_some() {
             return None;
         } else if says("muster apply with the newest file") || says("muster apply on the host") {
@@ -112,9 +128,13 @@ impl Site {
             return Some(self.declare_installs());
         } else if says("for another machine") {
             return self.admit_another_machine(named?);
-        } else if says("power-cycle it") || says("let it boot from the network") || says("systemctl restart")
-        {
+        } else if says("power-cycle it") || says("let it boot from the network") {
             self.power_cycle(self.holder(named?));
+        } else if says("systemctl restart") {
+            self.inject(Fault::KillK3s(self.holder(named?)));
+        } else if says("start the other servers") {
+            let off = self.list_survivors().iter().find(|node| self.is_off(node.at))?.at;
+            self.switch_on(off);
         } else if says("muster discovery open") {
             self.power_cycle(self.holder(named?));
             return Some(self.ask(routes::OPEN_DISCOVERY, &WINDOW).map(drop));
@@ -140,7 +160,12 @@ impl Site {
         }
         let mut edited = self.pull();
         for place in 0..self.places() {
-            let Some(node) = self.node(place) else { continue };
+            let entry = self.entry(place);
+            let is_other = |node: &&Node| {
+                (node.name(), node.role(), node.manifest().network.address)
+                    != (&entry.name, entry.role, entry.address)
+            };
+            let Some(node) = self.node(place).filter(is_other) else { continue };
             edited.set_identity(place, node.name(), node.role(), node.manifest().network.address);
         }
         self.apply(|file| *file = edited).or_else(|refusal| own.unwrap_or(Err(refusal)))
@@ -197,7 +222,9 @@ impl Site {
             ["adopt", ..] => Request::Adopt(place?),
             ["rollout", "resume", ..] => Request::Rollout(RolloutAction::Resume),
             ["rollout", "retry", ..] => Request::Rollout(RolloutAction::Retry),
-            ["image", "build", ..] if self.service.record().rollout.queue.is_empty() => {
+            ["image", "build", ..]
+                if words.contains(&"--fresh") || self.service.record().rollout.queue.is_empty() =>
+            {
                 self.build_image(false);
                 return Some(Ok(()));
             }

@@ -3,7 +3,7 @@
 use super::requests::WINDOW;
 use super::{Confirmation, ErasingCommand};
 use crate::site::Site;
-use crate::site::machine::{Contents, Power};
+use crate::site::machine::{Contents, Power, mac};
 use crate::site::node::Node;
 use muster::api::erase::{EraseNode, ErasePlan, EraseTarget};
 use muster::api::install::Install;
@@ -128,6 +128,11 @@ impl Site {
 
     pub(super) fn replace_machine(&mut self, place: usize) -> Result<(), String> {
         let (at, place) = self.take_spare(place)?;
+        let old = self
+            .service
+            .row(&self.name(place))
+            .inventory
+            .map_or(mac(self.holder(place)), |it| it.nics[0].mac);
         self.ask(routes::RETRY_DISCOVERY, &WINDOW)?;
         self.switch_on(at);
         self.run_for(if matches!(self.machines[at].power, Power::BootImage(_)) { 0 } else { 3 });
@@ -140,6 +145,10 @@ impl Site {
         };
         let is_running = self.nodes.iter().any(is_heard);
         self.reinstall(place, Some(self.read_screen(at)), None)?;
+        // The command edits the owner's own file, too.
+        if let Some(text) = &mut self.owner.lost_file {
+            *text = text.replace(&old.to_string(), &mac(at).to_string());
+        }
         if is_running && self.service.row(&self.name(place)).key() != admitted {
             self.violate(format!(
                 "a running node loses its key, and can no longer be stopped: {}",

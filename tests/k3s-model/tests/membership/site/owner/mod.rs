@@ -39,13 +39,15 @@ pub(super) struct Owner {
     pub(super) snapshot: Option<usize>,
     pub(super) last_restore: Number,
     pub(super) has_put_store_back: bool,
+    pub(super) has_confirmed_recovery: bool,
     has_restored_provisioner: bool,
     pub(super) has_destroyed_cluster: bool,
     /// Of the files that were applied last.
     pub(super) manifests_version: u16,
     colleagues: colleagues::Colleagues,
     backup: Option<MemoryRows>,
-    /// What was applied before the provisioner went back to that backup.
+    confirmed_in_backup: Vec<Confirmation>,
+    /// What was applied before the provisioner went back to that backup, or what could not be applied again.
     lost_file: Option<String>,
     /// The last OS image that was built after the first.
     last_image: Option<u8>,
@@ -70,6 +72,8 @@ enum ErasingCommand {
     Reinstall,
     Erase,
     Teardown,
+    /// It is in a copy of the store that was put back by hand. Until a node shows that, nobody can know of its cancel.
+    OldStore,
 }
 
 impl Owner {

@@ -77,7 +77,13 @@ impl Site {
         if self.service.config().text.contains(FATAL) || file.list(ARGUMENTS) != self.pull().list(ARGUMENTS) {
             let _refused = self.request(Request::DeleteFatalValues);
         }
-        if self.owner.last_image.is_some_and(|n| n % 2 == 1) {
+        // Installs avoid the last image if its trial was cut short, and may get a bad one instead.
+        let has_bad_install = |n: u8| {
+            (0..self.places())
+                .filter_map(|it| self.node(it))
+                .any(|it| it.systems.confirmed().image.0[0] + 1 == n)
+        };
+        if self.owner.last_image.is_some_and(|n| n % 2 == 1 || has_bad_install(n)) {
             self.build_image(false);
         }
         let mut hints = Vec::new();

@@ -118,11 +118,18 @@ impl Site {
                     site.apply(|file| file.set_toml(&key(place, "mac"), &format!("['{}']", mac(at))))
                 };
                 let old = self.holder(place);
+                let text = self.service.config().text.clone();
                 declare(self, at)?;
-                self.replace_machine(place).inspect_err(|_| drop(declare(self, old)))
+                self.replace_machine(place).inspect_err(|_| {
+                    if declare(self, old).is_err() {
+                        self.owner.lost_file.get_or_insert(text);
+                    }
+                })
             }
             Request::DismissPc => {
-                self.ask_at(routes::DISMISS, &self.read_screen(self.machines.len() - 1), &())
+                let last = self.machines.len() - 1;
+                self.owner.spares.retain(|_, at| *at != last);
+                self.ask_at(routes::DISMISS, &self.read_screen(last), &())
             }
             Request::AddWorker { has_data } => {
                 let at = self.add_machine(has_data);
@@ -207,8 +214,15 @@ impl Site {
                 self.ask_about(routes::WITHOUT, place)
             }
             Request::Abandon(place) => self.abandon(place),
-            Request::Recovered(place) => self.ask_about(routes::RECOVERED, place),
-            Request::Thaw => self.ask(routes::THAW, &()),
+            Request::Recovered(place) => {
+                self.ask_about(routes::RECOVERED, place)?;
+                // The owner has said that the other servers are lost.
+                self.owner.has_confirmed_recovery = true;
+                Ok(())
+            }
+            Request::Thaw => self
+                .ask(routes::THAW, &())
+                .map(|()| self.owner.confirmations.retain(|it| it.command != ErasingCommand::OldStore)),
             Request::RestoreCluster => self.restore_cluster(),
             Request::SaveBackup => {
                 self.save_backup();

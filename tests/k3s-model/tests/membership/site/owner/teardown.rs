@@ -62,8 +62,19 @@ impl Site {
     /// Once the faults are over, a teardown reaches every machine that still has its install.
     pub(super) fn complete_teardown(&mut self) {
         for _ in 0..PATIENCE_MINUTES {
+            for left in self
+                .ask(routes::TEARDOWN, &())
+                .unwrap()
+                .list_unfinished()
+                .filter(|it| it.detail.contains("restart the machine"))
+            {
+                self.find_place(left.target.node.as_str())
+                    .into_iter()
+                    .for_each(|place| self.power_cycle(self.holder(place)));
+            }
+            self.run_for(10);
             let _refused = (self.ask(routes::THAW, &()), self.confirm_teardown());
-            self.run_for(60);
+            self.run_for(50);
             if self.ask(routes::TEARDOWN, &()).unwrap().list_unfinished().next().is_none() {
                 break;
             }
