@@ -188,6 +188,11 @@ impl Record {
         self.change.iter_mut().chain(&mut self.workers)
     }
 
+    /// Whether this install has left the cluster, and waits to be overwritten.
+    pub fn is_replacing(&self, node: &NodeName, install: Option<Number>) -> bool {
+        self.change_of(node).is_some_and(|it| it.waits_for_install() && install < Some(it.fence))
+    }
+
     /// The change that this node goes through.
     pub fn change_of(&self, node: &NodeName) -> Option<&Change> {
         self.changes().find(|change| change.node == *node)

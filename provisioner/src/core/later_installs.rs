@@ -23,7 +23,6 @@ use muster_protocol::etcd::GateRecord;
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::manifest::Versions;
-
 use muster_protocol::sync::SyncRequest;
 
 impl Core {
@@ -83,10 +82,7 @@ impl Core {
         if identity.is(&machine.identity()) {
             return Ok(());
         }
-        let is_replaced = record
-            .change_of(&name)
-            .is_some_and(|it| it.waits_for_install() && request.installed < Some(it.fence));
-        if is_replaced || !is_later()? && !is_restored_later() {
+        if record.is_replacing(&name, request.installed) || !is_later()? && !is_restored_later() {
             return match request.installed.filter(|_| *own_name != name || role != machine.role) {
                 Some(install) => self.cx.store.write(|tx| note_former_install(tx, &name, own_name, install)),
                 None => Ok(()),

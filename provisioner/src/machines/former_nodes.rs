@@ -82,11 +82,13 @@ fn find_removed_node(
 ) -> Result<Option<NodeName>, StoreError> {
     let order = view.get(ORDERS, &number_key(install))?.map(|row| row.order);
     let Some(order) = order.filter(|order| order.key == key) else { return Ok(None) };
-    let mut rows = view.all(MACHINES, "")?.into_iter().map(|(_, row)| row);
     let row = machine_row(view, &order.node)?;
     // It may have been removed between its new name and the install that was to follow.
     if row.admitted.is_none()
-        && rows.any(|it| it.is_removed() && it.former_name(Some(install)) == Some(&order.node))
+        && view
+            .all(MACHINES, "")?
+            .iter()
+            .any(|(_, it)| it.is_removed() && it.former_name(Some(install)) == Some(&order.node))
         && record.change_of(&order.node).is_none()
     {
         return Ok(Some(order.node));

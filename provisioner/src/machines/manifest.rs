@@ -10,7 +10,6 @@ use super::known::{machine_row, operators, update};
 use super::pinned;
 use super::registries::registries;
 use super::settings::{declared_settings, ntp_names};
-use super::settings_trials::list_all_failures;
 use super::settings_trials::retry_key;
 use super::upgrade_options::withhold_upgrade_options;
 use crate::api::artifacts::ArtifactFile;
@@ -86,9 +85,10 @@ pub fn manifest(
     let servers = config.servers().filter_map(|server| Some((server.name.clone(), server.address?.address)));
     let mut staged = current_settings(tx, config, record, machine, &row)?;
     withhold_upgrade_options(tx, config, &mut staged, &versions.k3s)?;
+    let declared = declared_settings(config, machine, &row);
     // Reading the last manifest verifies its signature, so that comes last.
-    if !list_all_failures(tx)?.is_empty() {
-        let (declared, mut safe) = (declared_settings(config, machine, &row), staged.clone());
+    if staged != declared {
+        let mut safe = staged.clone();
         drop_failed_values(tx, &mut safe, &[&declared])?;
         if safe != staged
             && let Some(last) = read_last_manifest(cx, tx, name)?

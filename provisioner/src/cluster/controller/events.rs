@@ -112,11 +112,8 @@ impl Controller {
             }
             Event::Boots { node, installed, adopted } => {
                 if let Some(server) = moment.config.servers().find(|server| server.name == *node) {
+                    let has_left = self.record.is_replacing(node, installed);
                     // The boot image knows nothing about the data of a system that Muster did not install.
-                    let has_left = self
-                        .record
-                        .change_of(node)
-                        .is_some_and(|it| it.waits_for_install() && installed < Some(it.fence));
                     let may_have_data = installed.is_some() && !has_left || adopted || server.os == Os::Keep;
                     unsaved.next.life.note_server(moment.now_ms, node, may_have_data);
                 }

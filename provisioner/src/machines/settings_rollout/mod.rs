@@ -27,7 +27,6 @@ use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now};
 use crate::store::rows::{HELD_SETTINGS, SettingsTrialRow};
 use crate::store::{Read, StoreError, Tx, events};
-
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::staged::{SettingsGroup, StagedSettings, is_working};
 use muster_protocol::status::Status;
