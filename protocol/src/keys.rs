@@ -56,7 +56,7 @@ impl fmt::Display for Fingerprint {
                 f.write_str("-")?;
             }
             let index = (bits >> (75 - 5 * at)) & 31;
-            write!(f, "{}", char::from(BASE32[index as usize]))?;
+            fmt::Write::write_char(f, char::from(BASE32[index as usize]))?;
         }
         Ok(())
     }

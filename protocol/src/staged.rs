@@ -232,6 +232,9 @@ impl StagedSettings {
     }
 
     fn differences(&self, old: &Self, groups: &[SettingsGroup], role: Role) -> Vec<String> {
+        if self == old {
+            return Vec::new();
+        }
         let old = old.entries(groups, role);
         let new = self.entries(groups, role);
         let changed = new.iter().filter(|(name, value)| old.get(*name) != Some(value));
@@ -373,11 +376,15 @@ impl SettingsChange<'_> {
     pub fn find_in(&self, next: &StagedSettings, running: Option<&StagedSettings>) -> Vec<String> {
         let mut found = Vec::new();
         for group in SettingsGroup::ROLLED_OUT {
+            let changes = self.after.changes(self.before, group, self.role);
+            if changes.is_empty() {
+                continue;
+            }
             let all = [self.before, self.after, running.unwrap_or(self.before), next];
             let all = all.map(|settings| settings.entries(&[group], Role::Server));
             // What was removed in this group may have been that machine's own.
             let counts_removals = running.is_some() || group != SettingsGroup::Host;
-            found.extend(self.after.changes(self.before, group, self.role).into_iter().filter(|label| {
+            found.extend(changes.into_iter().filter(|label| {
                 let [before, after, from, to] = all.each_ref().map(|entries| split_values(label, entries));
                 let moves =
                     |old: &[&str], new: &[&str], value: &&str| new.contains(value) && !old.contains(value);
@@ -396,6 +403,9 @@ impl SettingsChange<'_> {
     /// Leaves those entries of `next` as they are in `running`, or as they were before this change.
     pub fn withhold(&self, next: &mut StagedSettings, running: Option<&StagedSettings>) {
         let labels = self.find_in(next, running);
+        if labels.is_empty() {
+            return;
+        }
         let selection = Selection(&|setting, entry| labels.contains(&setting.label(entry)));
         next.copy_entries(running.unwrap_or(self.before), &selection);
     }
