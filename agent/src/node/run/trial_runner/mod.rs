@@ -250,7 +250,7 @@ impl TrialRunner {
     }
 
     pub fn verdict(&self, node: &impl TrialHost) -> TrialVerdict {
-        match &self.upgrade {
+        let verdict = match &self.upgrade {
             // The provisioner must go on expecting a restart.
             _ if self.revert.is_due(node) => TrialVerdict::Trying,
             // The verdict is about the current manifest, whose settings may correct those that have failed.
@@ -260,6 +260,12 @@ impl TrialRunner {
                 after_switch.verdict()
             }
             None => self.trials.verdict(),
+        };
+        // A passed trial frees the permit at once, while the report may still show a healthy voter.
+        if verdict == TrialVerdict::Passed && self.revert.is_stopping() {
+            TrialVerdict::Trying
+        } else {
+            verdict
         }
     }
 

@@ -10,11 +10,15 @@ use muster_protocol::quorum::stop::Clearance;
 /// server. But it may also know nothing of this trial, and then no permit ever comes.
 const PERMIT_TIMEOUT_MS: u64 = 300_000;
 
+/// After this time, the node's reports show that k3s has stopped for a restart.
+const STOP_DELAY_MS: u64 = 15_000;
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct K3sRevert {
     /// A restart is due, and [`TrialHost::is_revert_due`] does not say so yet.
     is_unwritten: bool,
     unpermitted_since_ms: Option<u64>,
+    stopping_since_ms: Option<u64>,
 }
 
 impl K3sRevert {
@@ -34,8 +38,13 @@ impl K3sRevert {
         self.is_unwritten || node.is_revert_due()
     }
 
+    pub(super) fn is_stopping(&self) -> bool {
+        self.stopping_since_ms.is_some()
+    }
+
     /// Call this in every round in which the trials are saved. Returns why k3s still has the failed settings.
     pub(super) async fn follow(&mut self, node: &mut impl TrialHost, facts: &TrialFacts) -> Option<Hinted> {
+        self.stopping_since_ms.take_if(|since_ms| facts.now_ms.saturating_sub(*since_ms) >= STOP_DELAY_MS);
         let since_ms = self.unpermitted_since_ms.take().unwrap_or(facts.now_ms);
         self.is_unwritten = self.is_unwritten && !node.set_revert_due(true);
         if !self.is_due(node) || node.seen().is_held {
@@ -62,6 +71,7 @@ impl K3sRevert {
             return waits("systemctl has failed", Some("see journalctl -u muster-agent on the node"));
         }
         self.end(node);
+        self.stopping_since_ms = Some(facts.now_ms);
         None
     }
 }
