@@ -30,6 +30,8 @@ pub fn decide(record: &Record, view: &ClusterView<'_>, numbers: &mut Numbers) ->
         return decision;
     }
     match &record.cluster {
+        Cluster::None | Cluster::Initialising { .. } if restore::catch_up(&mut next, view, &mut decision) => {
+        }
         Cluster::None => match record.restore_order() {
             Some(order) => restore::begin(&mut next, order, view, numbers, &mut decision),
             None => init::begin(&mut next, view, numbers, &mut decision),

@@ -5,9 +5,9 @@
 
 use super::change::init;
 use super::decision::{Decision, Numbers};
-use super::evidence::{ClusterView, SILENT_MS, agreed, check_is_server};
+use super::evidence::{ClusterView, DeclaredServer, SILENT_MS, agreed, check_is_server};
 use super::reachable;
-use super::reasons::{Refusal, Wait};
+use super::reasons::{NotBlank, Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
 use crate::api::recovery::{EtcdIds, RestoreOrder};
 use muster_identity::etcd_id::restored_cluster_id;
@@ -110,20 +110,6 @@ pub(super) fn begin(
     decision: &mut Decision,
 ) {
     let node = &order.first;
-    // It may have been ordered again, with another first server.
-    let restored: Vec<_> = view
-        .declared
-        .iter()
-        .filter_map(|it| Some((&it.name, find_restored_cluster(next, view, &it.name)?)))
-        .collect();
-    if let Some(&(node, identity)) = restored.first()
-        && restored.iter().all(|(_, other)| *other == identity)
-    {
-        decision.events.push(format!("{node} has restored the cluster since the provisioner's backup"));
-        next.is_back(node);
-        next.cluster = Cluster::Up { identity };
-        return;
-    }
     for other in view.declared.iter().filter(|server| server.name != *node) {
         decision.wait(&other.name, Wait::RestoreBegins(node.clone()));
     }
@@ -142,6 +128,37 @@ pub(super) fn begin(
     }
 }
 
+/// Follows a restore from the provisioner's backup, which may have ended since, or have been repeated on another server.
+/// Returns whether its first server must not get a grant now.
+pub(super) fn catch_up(next: &mut Record, view: &ClusterView<'_>, decision: &mut Decision) -> bool {
+    let Some(Restore { fence, order: Some(order), .. }) = next.restore.clone() else { return false };
+    if fence.generation == view.newest.generation {
+        return false;
+    }
+    let restored: Vec<_> = view
+        .declared
+        .iter()
+        .filter_map(|it| Some((&it.name, find_restored_cluster(next, view, &it.name)?)))
+        .collect();
+    if let Some(&(node, identity)) = restored.first()
+        && restored.iter().all(|(_, other)| *other == identity)
+    {
+        decision.events.push(format!("{node} has restored the cluster since the provisioner's backup"));
+        next.is_back(node);
+        (next.cluster, next.change) = (Cluster::Up { identity }, None);
+        return true;
+    }
+    let may_have_restored = |server: &&DeclaredServer| match view.reports.get(&server.name) {
+        Some(latest) => {
+            latest.seen_fence > fence
+                && init::blank(view, server).is_err_and(|why| !matches!(why, NotBlank::SeesCluster(..)))
+        }
+        None => !next.without.contains(&server.name),
+    };
+    let other = view.declared.iter().filter(|it| it.name != order.first).find(may_have_restored);
+    other.inspect(|it| decision.wait(&order.first, Wait::RestoreMayBeDone(it.name.clone()))).is_some()
+}
+
 /// The cluster that this restore has made already, if the store is from a backup of the time before.
 fn find_restored_cluster(
     record: &Record,
@@ -153,7 +170,7 @@ fn find_restored_cluster(
     let is_new = latest.seen_fence > fence
         && latest.report.data.wal
         && !record.former_etcd_ids.as_ref()?.contains(&identity.cluster_id);
-    (is_new && fence.generation != view.newest.generation).then_some(identity)
+    is_new.then_some(identity)
 }
 
 /// The snapshot has the Nodes of the lost servers, with passwords that a new machine does not know. They are deleted before

@@ -6,12 +6,22 @@ use muster_protocol::ids::{NodeName, Role};
 
 /// The machines to which `new` gives another identity. A new name with one of its MAC addresses renames a machine.
 pub fn find_identity_changes(old: &Config, new: &Config) -> Vec<IdentityChange> {
+    find_linked_identity_changes(old, new, |_| None)
+}
+
+/// The same, if `find_new_name` knows further renames.
+pub fn find_linked_identity_changes<'a>(
+    old: &Config,
+    new: &Config,
+    find_new_name: impl Fn(&NodeName) -> Option<&'a NodeName>,
+) -> Vec<IdentityChange> {
     let mut changes: Vec<IdentityChange> = Vec::new();
     for was in &old.machines {
         let is_renamed = |entry: &&MachineConfig| {
             old.machine(&entry.name).is_none()
                 && !changes.iter().any(|change| change.to.name == entry.name)
                 && (entry.macs.iter().any(|mac| was.macs.contains(mac))
+                    || find_new_name(&was.name) == Some(&entry.name)
                     || old.held_identity(&was.name).is_some_and(|held| held.to.name == entry.name))
         };
         let Some(entry) = new.machine(&was.name).or_else(|| new.machines.iter().find(is_renamed)) else {

@@ -16,7 +16,7 @@ use crate::cluster::record::{Cluster, Record};
 use crate::cluster::versions::{etcd_warnings, runs, wanted};
 use crate::cluster::{edits, subnet_move};
 use crate::config::checked::{Config, Os};
-use crate::config::held_identities::find_identity_changes;
+
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::held_settings::{describe_failures, hold_current};
@@ -236,7 +236,7 @@ impl Core {
             dropped.extend((row.admitted.is_some() && !row.installed).then(|| name.clone()));
         }
         // An install that has begun has its name, role and address already.
-        let renamed = find_identity_changes(old, &new);
+        let renamed = self.observed.later_installs.find_changes(old, &new);
         for name in new
             .machines
             .iter()
@@ -268,7 +268,7 @@ impl Core {
         let record = self.cluster.record();
         let view = self.cx.store.view()?;
         let mut held = Vec::new();
-        for change in find_identity_changes(old, &new) {
+        for change in self.observed.later_installs.find_changes(old, &new) {
             let name = &change.from.name;
             let row = machine_row(&view, name)?;
             let is_held = old.held_identities.contains(&change) && row.admitted.is_some();

@@ -10,6 +10,7 @@ use crate::cluster::phases::Work;
 use crate::cluster::record::Change;
 use crate::cluster::record::Cluster;
 use crate::cluster::versions::{may_follow, wanted};
+use crate::config::checked::MachineConfig;
 use crate::config::identity::IdentityChange;
 use crate::context::{Now, Requester};
 use crate::machines::identity::{note_former_install, rename_rows};
@@ -20,8 +21,8 @@ use crate::status::later_installs::LaterIdentity;
 use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_key};
 use crate::store::{Read, StoreError, events, generation};
 use muster_protocol::etcd::GateRecord;
-use muster_protocol::hello::Hello;
-use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::hello::{Hello, MarkerSummary};
+use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
 use muster_protocol::sync::SyncRequest;
 
@@ -38,7 +39,11 @@ impl Core {
             return Ok(());
         };
         let admitted = name_of(&view, &from.key)?;
-        let Some(machine) = self.cx.config.machine(admitted.as_ref().unwrap_or(own_name)) else {
+        // A machine that was renamed and replaced has only its address in common with its entry.
+        let has_address =
+            |it: &&MachineConfig| admitted.is_none() && it.ip().is_some() && it.ip() == status.address;
+        let machine = self.cx.config.machine(admitted.as_ref().unwrap_or(own_name));
+        let Some(machine) = machine.or_else(|| self.cx.config.machines.iter().find(has_address)) else {
             return Ok(());
         };
         let name = machine.name.clone();
@@ -49,15 +54,15 @@ impl Core {
                     && status.adopted
                     && status.manifest > read_last_manifest(&self.cx, &view, &name)?.map(|it| it.number));
             };
-            let row = machine_row(&view, &name)?;
-            Ok(view.get(ORDERS, &number_key(install))?.is_none()
-                && row.order < Some(install)
-                && row.former_name(Some(install)).is_none())
+            is_later_install(&view, &name, install)
         };
         let later = &mut self.observed.later_installs;
         if admitted.is_none() {
             later.keys.retain(|_, key| *key != from.fingerprint());
-            later.keys.extend(is_later()?.then(|| (name.clone(), from.fingerprint())));
+            if is_later()? {
+                later.keys.insert(name.clone(), from.fingerprint());
+                self.observed.note_name(from.fingerprint(), &name);
+            }
             return Ok(());
         }
         // A restore may give the servers new addresses without an install.
@@ -108,7 +113,10 @@ impl Core {
         let has_data = |change: &Change| {
             hello.marker.map_or(change.confirmed_disk.is_some(), |it| it.order < change.fence)
         };
-        self.write(now, |step| step.end_restored_change(&name, has_data))
+        self.write(now, |step| {
+            step.end_restored_change(&name, has_data)?;
+            hello.marker.iter().try_for_each(|marker| step.end_uninformed_reinstall(&name, marker))
+        })
     }
 
     /// Returns whether this server may get its new manifest now. After a restore, nobody knows which kernel and network
@@ -173,6 +181,27 @@ impl Transaction<'_> {
         Ok(())
     }
 
+    /// Ends a reinstall if the machine's first word shows an install that the store lacks. That may have another name or
+    /// role than the node which has left the cluster, and the operator has confirmed the erase without knowing that.
+    fn end_uninformed_reinstall(
+        &mut self,
+        name: &NodeName,
+        marker: &MarkerSummary,
+    ) -> Result<(), StoreError> {
+        let change = self.cluster.record().change_of(name);
+        if change.is_some_and(|it| matches!(it.work, Work::Replace { .. }) && marker.order < it.fence)
+            && marker.installed
+            && marker.cluster == self.cx.trust.cluster
+            && self.observed.live(name).is_none()
+            && is_later_install(self.tx, name, marker.order)?
+        {
+            let what = "it was installed after the backup, so its reinstall has ended; repeat the command if you still want it";
+            events::note(self.tx, self.now.unix_ms, name.as_str(), what, None)?;
+            self.handle(Event::ChangeObsolete(name))?;
+        }
+        Ok(())
+    }
+
     /// Saves the k3s of a node that was installed or upgraded after the backup. With a manifest for another version, it
     /// would keep its options, even those that stop it.
     pub(super) fn follow_later_upgrade(
@@ -201,4 +230,11 @@ impl Transaction<'_> {
         }
         Ok(())
     }
+}
+
+fn is_later_install(view: &impl Read, name: &NodeName, install: Number) -> Result<bool, StoreError> {
+    let row = machine_row(view, name)?;
+    Ok(view.get(ORDERS, &number_key(install))?.is_none()
+        && row.order < Some(install)
+        && row.former_name(Some(install)).is_none())
 }

@@ -140,26 +140,32 @@ pub fn hold_upgraded(
 /// Call this before a new install or adoption gets its manifest. It has no earlier settings to revert to.
 pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -> Result<(), StoreError> {
     let row = machine_row(tx, &machine.name)?;
+    let declared = declared_settings(config, machine, &row);
     let mut settings = match row.versions {
         Some(_) => kept_settings(tx, config, machine, &row)?,
-        None => declared_settings(config, machine, &row),
+        None => declared.clone(),
     };
     // During an upgrade, it gets the oldest k3s of the servers, and so their options too.
     let k3s = pinned::of_install(tx, config, machine)?.k3s;
     let runs_it = |row: &MachineRow| row.versions.as_ref().is_some_and(|has| has.k3s == k3s);
-    for server in config.servers().filter(|_| k3s != config.k3s.version && !runs_it(&row)) {
+    for server in config.servers().filter(|it| k3s != config.k3s.version && it.name != machine.name) {
         let held = tx.get(HELD_SETTINGS, &held_key(&server.name))?;
         if let Some(held) = held
             && runs_it(&machine_row(tx, &server.name)?)
         {
-            settings.copy_group(SettingsGroup::K3s, &held);
+            match runs_it(&row) {
+                // A repair may have given this node arguments that only the new version knows.
+                true => retain_arguments(&mut settings, |key, value| {
+                    list_values(&held, key).contains(value) || !list_values(&declared, key).contains(value)
+                }),
+                false => settings.copy_group(SettingsGroup::K3s, &held),
+            }
         }
     }
     // What a trial replaces may have failed, too.
     for unproven in list_unproven(tx, config)?.into_iter().chain(list_failures(tx)?) {
         unproven.change().withhold(&mut settings, None);
     }
-    let declared = declared_settings(config, machine, &row);
     drop_failed_values(tx, &mut settings, &[&declared])?;
     if k3s == config.k3s.version {
         drop_deleted_arguments(tx, config, &declared, &mut settings)?;

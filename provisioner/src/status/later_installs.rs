@@ -1,5 +1,7 @@
 //! The installs that the store lacks because it is from a backup, and what `muster status` says about them.
 
+use crate::config::checked::Config;
+use crate::config::held_identities::find_linked_identity_changes;
 use crate::config::identity::{IdentityChange, NodeIdentity};
 use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::ids::{NodeName, Role};
@@ -32,6 +34,11 @@ impl LaterIdentity {
 }
 
 impl LaterInstalls {
+    /// As `find_identity_changes`. A node that was renamed and replaced shares no MAC address with its old entry.
+    pub fn find_changes(&self, old: &Config, new: &Config) -> Vec<IdentityChange> {
+        find_linked_identity_changes(old, new, |was| self.identities.get(was).map(|later| &later.name))
+    }
+
     /// Whether the reinstall that this change needs has happened already.
     pub fn has_made(&self, change: &IdentityChange) -> bool {
         self.identities.get(&change.from.name).is_some_and(|identity| identity.is(&change.to))
@@ -50,8 +57,9 @@ impl LaterInstalls {
         )
     }
 
-    /// The command that admits this key without erasing its machine.
+    /// How to admit this key without erasing its machine. That may have been replaced again since.
     pub(super) fn find_approval(&self, name: &NodeName, key: Fingerprint) -> Option<String> {
-        (self.keys.get(name) == Some(&key)).then(|| format!("muster node approve {name} {key} --replace-key"))
+        (self.keys.get(name) == Some(&key))
+            .then(|| format!("muster node approve {name} {key} --replace-key; otherwise turn it off"))
     }
 }

@@ -78,6 +78,12 @@ pub fn begin(
     let is_rolling_back = works().any(|work| Disruption::of(work) == Disruption::OsRollback);
     let mut queue = record.rollout.queue.clone();
     queue.retain(|next| !is_updating || next.to.is_rollback() && !is_rolling_back);
+    // A server waits with the lock for this worker's promotion, which may need a newer agent.
+    if let Some(worker) =
+        view.promoted.filter(|_| record.change.as_ref().is_some_and(Change::waits_for_install))
+    {
+        queue.retain(|next| next.node == *worker || next.to.is_rollback());
+    }
     let is_server = |next: &&Queued| view.server(next.node.as_str()).is_some();
     if let Some(next) = queue.iter().find(is_server) {
         if record.change.is_none() {

@@ -197,14 +197,12 @@ impl Sources<'_> {
             now.unix_ms.saturating_sub(pending.last_unix_ms) < CLAIMS_MS
                 && !self.observed.retired.contains(pending.key.fingerprint())
         };
-        if let Some(other) = row.pending.iter().filter(|_| row.admitted.is_some()).find(claims) {
-            let key = other.key.fingerprint();
+        let later = &self.observed.later_installs;
+        let claimants = row.pending.iter().filter(|_| row.admitted.is_some()).filter(claims);
+        let claimants = claimants.map(|other| other.key.fingerprint());
+        if let Some(key) = claimants.min_by_key(|key| later.keys.get(name) != Some(key)) {
             let message = format!("another machine claims this name with key {key}");
-            let command = self
-                .observed
-                .later_installs
-                .find_approval(name, key)
-                .unwrap_or_else(|| take_over(machine, key));
+            let command = later.find_approval(name, key).unwrap_or_else(|| take_over(machine, key));
             let hint = format!("if it is the replacement, {command}");
             found.add(ConditionCode::NameClaimed.because(message).with_hint(hint));
         }
@@ -221,9 +219,13 @@ impl Sources<'_> {
                     .because("it is running, but its key is not admitted")
                     .with_hint(hint),
             );
-        } else if running.is_some_and(|it| it.adopted) && row.admitted.is_none() && part.change.is_some() {
+        } else if let Some(status) = running.filter(|_| row.admitted.is_none() && part.change.is_some()) {
             let why = "it was off when it was removed, and its agent takes no commands any more";
-            found.add(ConditionCode::NotAdmitted.because(why).with_hint("run muster-agent leave on it"));
+            let hint = match status.adopted {
+                true => "run muster-agent leave on it".into(),
+                false => format!("muster node approve {name} {} lets the removal stop it", status.key),
+            };
+            found.add(ConditionCode::NotAdmitted.because(why).with_hint(hint));
         } else if running.is_some_and(|it| !it.adopted) && row.admitted.is_some() && row.inventory.is_none() {
             let why = "it gets no manifest until its boot image has reported its hardware";
             found.add(

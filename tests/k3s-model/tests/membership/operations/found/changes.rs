@@ -582,3 +582,28 @@ fn a_join_that_has_waited_for_the_switch_is_not_stuck() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_second_removal_of_a_worker_that_has_returned_gets_a_hint() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Node(NodeAction::Remove, 1)),
+            Suffer(PowerOff(1)),
+            AwaitProgress(10),
+            Suffer(PowerOn(4)),
+            AwaitProgress(7),
+            Ask(Node(NodeAction::Remove, 1)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_third_server_gets_the_agent_that_its_rename_needs() {
+    check(
+        Shape::new(1, 2),
+        &[Ask(Rename(2)), Ask(Node(Cancel, 2)), Ask(Node(NodeAction::Rollback, 2)), Ask(Grow)],
+    );
+}

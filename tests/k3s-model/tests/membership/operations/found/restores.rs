@@ -602,3 +602,61 @@ fn the_member_list_of_an_old_server_permits_no_stop() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_worker_that_was_renamed_after_the_backup_and_is_off_keeps_its_disk() {
+    check(
+        Shape::new(1, 2),
+        &[Ask(Rename(2)), Wait(62), Suffer(PowerOff(2)), Ask(RestoreProvisioner), AwaitProgress(6)],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_was_renamed_and_replaced_after_the_backup_gets_a_hint() {
+    check(
+        Shape::new(3, 0),
+        &[Ask(Rename(0)), Suffer(PowerOff(0)), Wait(27), Ask(NewPc(3)), Wait(148), Ask(RestoreProvisioner)],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn two_later_installs_do_not_take_turns_in_being_approved() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Grow),
+            Wait(30),
+            Ask(NewPc(1)),
+            Wait(79),
+            Ask(RestoreProvisioner),
+            AwaitProgress(4),
+            Ask(Grow),
+            Wait(187),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_from_the_backup_does_not_run_beside_its_repetition() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(AddArgument),
+            Wait(89),
+            Ask(RestoreCluster),
+            Wait(7),
+            Ask(SaveBackup),
+            Ask(RestoreCluster),
+            AwaitProgress(4),
+            Ask(PutStoreBack),
+            Wait(6),
+            Suffer(Blackout { switch_s: 600, has_links: true }),
+            Ask(FollowHints),
+        ],
+    );
+}

@@ -627,3 +627,51 @@ fn a_module_that_has_crashed_its_node_does_not_spread_while_the_trial_continues(
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_trial_keeps_the_permit_until_its_revert_has_stopped_k3s() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(Blackout { switch_s: 600, has_links: true }),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            AwaitProgress(7),
+            Ask(AddFatal(Harm::BreaksProxy)),
+            AwaitProgress(8),
+            Suffer(Blackout { switch_s: 0, has_links: true }),
+            Ask(RestoreProvisioner),
+            AwaitProgress(9),
+            Ask(AddFatal(Harm::CutsNetwork)),
+            AwaitProgress(3),
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Wait(7),
+            Suffer(PowerOff(0)),
+            AwaitProgress(2),
+            AwaitProgress(10),
+            Ask(Reinstall(3)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_install_of_the_old_k3s_lacks_an_option_that_a_repair_has_added() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(UpdateOs { is_bad: true }),
+            AwaitProgress(6),
+            Ask(Rename(0)),
+            Wait(7),
+            AwaitProgress(1),
+            AwaitProgress(6),
+            Ask(UpgradeWithOption),
+            Wait(28),
+            Ask(RestoreProvisioner),
+            Wait(17),
+            Ask(Upgrade),
+            Wait(5),
+        ],
+    );
+}

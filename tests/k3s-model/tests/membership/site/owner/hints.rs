@@ -12,6 +12,7 @@ use muster::api::node::NodeAction;
 use muster::api::rollout::RolloutAction;
 use muster::api::routes;
 use muster::api::status::ClusterStatus;
+use muster_protocol::keys::Fingerprint;
 
 /// A hint, and the place of the node for which status shows it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -206,11 +207,8 @@ impl Site {
                 Request::Reinstall(place?)
             }
             ["node", "approve", name, key, "--replace-key", ..] => {
-                return Some(self.ask_at(
-                    routes::APPROVE,
-                    name,
-                    &Approve { key: key.parse().ok()?, replace: true },
-                ));
+                let key = key.parse().ok().filter(|key| self.is_in_own_file(*key))?;
+                return Some(self.ask_at(routes::APPROVE, name, &Approve { key, replace: true }));
             }
             ["node", "approve", ..] => Request::Approve(place?),
             ["node", "install", ..] | ["plan", ..] => Request::Install(place?),
@@ -247,6 +245,13 @@ impl Site {
             _ => return None,
         };
         Some(self.send_request(request))
+    }
+
+    /// The owner knows which of two machines is the replacement.
+    fn is_in_own_file(&self, key: Fingerprint) -> bool {
+        let mut files = self.owner.lost_file.iter().chain([&self.service.config().text]);
+        let at = (0..self.machines.len()).find(|at| self.read_screen(*at) == key);
+        at.is_some_and(|at| files.any(|text| text.contains(&mac(at).to_string())))
     }
 
     /// Call this before a hint's reinstall.
