@@ -56,11 +56,16 @@ fn read_number(name: &str, default: u64) -> u64 {
 
 fn check_seeds(seeds: impl Iterator<Item = u64>) {
     let clusters = SHAPES.map(|_| OnceCell::new());
+    let focus = std::env::var("MUSTER_FOCUS").unwrap_or_default();
     let (began, mut runs, mut requests, mut failed) = (Instant::now(), 0, 0, Vec::new());
     for seed in seeds.take_while(|_| began.elapsed().as_secs() < read_number("MUSTER_SECONDS", u64::MAX)) {
         let shape = seed as usize % SHAPES.len();
         let cluster = clusters[shape].get_or_init(|| install(SHAPES[shape]));
         let steps = draw_steps(seed, cluster.shape.places(), STEPS);
+        let listed = format!("{steps:?}");
+        if !focus.split_whitespace().all(|words| words.split('|').any(|word| listed.contains(word))) {
+            continue;
+        }
         runs += 1;
         requests += steps.iter().filter(|step| matches!(step, Step::Ask(_))).count();
         let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| play(cluster, &steps)));
