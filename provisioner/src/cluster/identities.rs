@@ -93,6 +93,9 @@ pub fn may_change_identity(
     let missing = config.future_servers().filter(|it| !voters.iter().any(|voter| voter.name == it.name));
     match missing.min_by_key(|successor| successor.role != Role::Worker) {
         None => Ok(()),
+        Some(worker) if worker.role == Role::Worker && is_broken(record, view, name) => {
+            Err(Refusal::DownBeforeSuccessor(name.clone(), worker.name.clone()))
+        }
         Some(worker) if worker.role == Role::Worker => {
             Err(Refusal::SuccessorIsWorker(name.clone(), worker.name.clone()))
         }

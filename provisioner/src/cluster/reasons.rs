@@ -132,7 +132,7 @@ reasons! {
         ThirdServerIsWorker(node: NodeName) => "{node} is still a worker, and two servers are less reliable than one"
             => "muster node reinstall {node}";
         Snapshot => "taking a snapshot before etcd's members change";
-        OldMemberListed(node: NodeName, _id: u64) => "etcd still lists an old member of {node}";
+        OldMemberListed(node: NodeName, _id: u64) => "etcd still lists an old member of {node}" => "muster node reinstall {node}";
         DiskHasSqlite => "its disk holds a SQLite cluster: back it up and remove server/db manually";
         DiskHasForeignData => "its disk holds k3s data that muster did not create";
         DiskHasNewerFence => "its disk is newer than the provisioner's store";
@@ -272,6 +272,9 @@ reasons! {
             => "write role = \"server\" and an address for its successor in cluster.toml, then muster apply";
         SuccessorIsWorker(node: NodeName, successor: NodeName) => "`{node}` stays a server until `{successor}` has become one"
             => "muster node reinstall {successor}";
+        DownBeforeSuccessor(node: NodeName, successor: NodeName)
+            => "`{successor}` cannot become a server while `{node}` is down, so both must keep their roles until it is repaired"
+            => "restore them in cluster.toml, then muster apply";
         SuccessorNotApplied(node: NodeName, successor: NodeName) => "`{node}` stays a server until `{successor}` has joined"
             => "muster apply adds `{successor}`";
         SuccessorNotJoined(node: NodeName, successor: NodeName)

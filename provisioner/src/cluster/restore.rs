@@ -7,11 +7,11 @@ use super::change::init;
 use super::decision::{Decision, Numbers};
 use super::evidence::{ClusterView, DeclaredServer, SILENT_MS, agreed, check_is_server};
 use super::reachable;
-use super::reasons::{NotBlank, Refusal, Wait};
+use super::reasons::{Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
 use crate::api::recovery::{EtcdIds, RestoreOrder};
 use muster_identity::etcd_id::restored_cluster_id;
-use muster_protocol::etcd::ClusterIdentity;
+use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number};
 
@@ -151,7 +151,7 @@ pub(super) fn catch_up(next: &mut Record, view: &ClusterView<'_>, decision: &mut
     let may_have_restored = |server: &&DeclaredServer| match view.reports.get(&server.name) {
         Some(latest) => {
             latest.seen_fence > fence
-                && init::blank(view, server).is_err_and(|why| !matches!(why, NotBlank::SeesCluster(..)))
+                && (latest.report.record != GateRecord::Fresh || latest.report.granted.is_some())
         }
         None => !next.without.contains(&server.name),
     };

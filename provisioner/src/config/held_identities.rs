@@ -44,11 +44,16 @@ impl Config {
         Self { held_identities: changes, ..self }
     }
 
-    /// Gives one machine the identity that the file declares.
+    /// Gives one machine the identity that the file declares, or a part of it. The rest stays held.
     #[must_use]
     pub fn release_identity(mut self, change: &IdentityChange) -> Self {
         self.swap_identity(&change.from, &change.to);
-        self.held_identities.retain(|held| held != change);
+        self.held_identities.retain_mut(|held| {
+            if held.from == change.from {
+                held.from = change.to.clone();
+            }
+            held.from != held.to
+        });
         self
     }
 

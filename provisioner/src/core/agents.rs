@@ -202,11 +202,14 @@ impl Core {
         self.backups.note_copy(&name, request.backup);
         self.observed.rosters.insert(from.fingerprint(), request.seen.roster);
         let server = self.write(now, |step| admitted_sync(step, from, request, &name))?;
+        if server && !self.permit_manifest(now, &name, request)? {
+            self.observed.withheld_manifests.insert(name.clone());
+        } else {
+            self.observed.withheld_manifests.remove(&name);
+        }
         let mut reply =
             self.cx.store.write(|tx| self.reply(tx, now, from.fingerprint(), &name, request, server))?;
-        if server && reply.manifest.is_some() && !self.permit_manifest(now, &name, request)? {
-            reply.manifest = None;
-        }
+
         if server && request.wants_restart {
             reply.postpones_restart = !self.permit_restart(now, &name)?;
         }
@@ -284,8 +287,10 @@ impl Core {
         reply.backup = self.backups.offered();
         reply.backup_is_current = Some(self.backups.report(tx, now)?.warning.is_none());
         reply.may_restart_k3s = self.cluster.may_restart_k3s(&cx.moment(tx, now)?, name);
-        let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
-        reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
+        if !self.observed.withheld_manifests.contains(name) {
+            let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
+            reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
+        }
         // The manifest names the k3s that can read the snapshot, so it must arrive first.
         let grant = grant.filter(|(_, start)| {
             !matches!(start, Start::Restore { .. })

@@ -127,7 +127,7 @@ impl Core {
         let edits = match config::parse("cluster.toml", &text)
             .and_then(|new| new.usable("cluster.toml", &old.unusable))
         {
-            Ok(new) => edits::edits(old, &self.hold_installed_identities(new)?),
+            Ok(new) => edits::edits(old, &self.hold_installed_identities(new, None)?),
             Err(faults) => {
                 return Ok(Difference { edits: Vec::new(), refusal: Some(faults.to_string()), older });
             }
@@ -163,7 +163,7 @@ impl Core {
         self.not_frozen(now)?;
         let left_subnet = subnet_move::find_left_subnet(old, &new);
         let mut warnings = subnet_move::list_warnings(old, &new, self.cluster.record());
-        let new = self.hold_installed_identities(new)?;
+        let new = self.hold_installed_identities(new, reinstalled)?;
         // A reinstall may move one of several servers, because a router can connect both subnets.
         let is_reinstall = reinstalled.is_some() && old.servers().count() > 1;
         let is_applied = !old.held_identities.is_empty() && old.held_identities == new.held_identities;
@@ -263,7 +263,11 @@ impl Core {
     }
 
     /// Lets the nodes that a reinstall can change keep their identities. `edits::refusals` decides about the others.
-    fn hold_installed_identities(&self, new: Config) -> Result<Config, StoreError> {
+    fn hold_installed_identities(
+        &self,
+        new: Config,
+        reinstalled: Option<&NodeName>,
+    ) -> Result<Config, StoreError> {
         let old = &self.cx.config;
         let record = self.cluster.record();
         let view = self.cx.store.view()?;
@@ -271,7 +275,9 @@ impl Core {
         for change in self.observed.later_installs.find_changes(old, &new) {
             let name = &change.from.name;
             let row = machine_row(&view, name)?;
-            let is_held = old.held_identities.contains(&change) && row.admitted.is_some();
+            // The reinstall of a removed node admits a key under its present name.
+            let is_held = old.held_identities.contains(&change)
+                && (row.admitted.is_some() || reinstalled == Some(name));
             let can_reinstall = matches!(record.cluster, Cluster::Up { .. })
                 && (row.installed || record.change_of(name).is_some())
                 && !row.adopted

@@ -5,7 +5,7 @@
 use super::Core;
 use super::transaction::Transaction;
 use crate::cluster::controller::Event;
-use crate::cluster::permit::Disruption;
+
 use crate::cluster::phases::Work;
 use crate::cluster::record::Change;
 use crate::cluster::record::Cluster;
@@ -93,9 +93,9 @@ impl Core {
                 None => Ok(()),
             };
         }
-        match self.cx.config.held_identity(&name).filter(|change| identity.is(&change.to)) {
+        match self.cx.config.held_identity(&name).and_then(|change| identity.find_made_part(change)) {
             Some(change) if self.alarms.frozen(&view, now)?.is_none() => {
-                return self.accept_identity(now, &change.clone());
+                return self.accept_identity(now, &change);
             }
             Some(_) | None => later.identities.insert(name, identity),
         };
@@ -116,32 +116,6 @@ impl Core {
         self.write(now, |step| {
             step.end_restored_change(&name, has_data)?;
             hello.marker.iter().try_for_each(|marker| step.end_uninformed_reinstall(&name, marker))
-        })
-    }
-
-    /// Returns whether this server may get its new manifest now. After a restore, nobody knows which kernel and network
-    /// settings it has, and they act at once. So the first manifest with such settings needs the permit.
-    pub(super) fn permit_manifest(
-        &mut self,
-        now: Now,
-        name: &NodeName,
-        request: &SyncRequest,
-    ) -> Result<bool, StoreError> {
-        let view = self.cx.store.view()?;
-        let own = request.server.as_ref().and_then(|it| it.own.as_ref());
-        let is_alone = own.is_some_and(|own| own.members.as_ref().is_ok_and(|all| all.len() == 1));
-        if is_alone || request.seen.manifest.generation >= generation(&view)? {
-            return Ok(true);
-        }
-        let settings = read_last_manifest(&self.cx, &view, name)?.map(|it| it.settings);
-        if settings
-            .is_none_or(|it| it.sysctls.is_empty() && it.modules.is_empty() && it.network_files.is_empty())
-        {
-            return Ok(true);
-        }
-        self.write(now, |step| match step.cluster.may_stop(&step.moment()?, name, Disruption::Settings) {
-            Ok(()) => step.handle(Event::Restarts(name)).map(|()| true),
-            Err(_) => Ok(false),
         })
     }
 

@@ -18,6 +18,8 @@ mod discovery;
 mod ending;
 /// Erases removed nodes.
 mod erase;
+/// A server's first manifest after a restore.
+mod first_manifest;
 /// Gives a node its new name, role or address.
 mod identity;
 /// Recognises installs that are newer than a restored backup.

@@ -12,6 +12,8 @@ use muster_protocol::keys::Fingerprint;
 
 #[derive(Debug, thiserror::Error)]
 pub enum MachineError {
+    #[error("`{0}` is still a working member of etcd on its old machine\nhint: power it off, and try again")]
+    StillVotes(NodeName),
     #[error("{0}")]
     NoSuchMachine(String),
     #[error(

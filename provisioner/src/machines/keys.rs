@@ -205,6 +205,12 @@ pub fn may_replace(
     if is_up && has_old_node {
         return Err(MachineError::OldNode { name: name.clone(), hint: new_disk });
     }
+    // The old machine would be retired, and restart without a permit.
+    if cluster.with_view(moment, |view| {
+        view.fresh(name).is_some_and(|it| it.report.own.as_ref().is_some_and(|own| own.healthy))
+    }) {
+        return Err(MachineError::StillVotes(name.clone()));
+    }
     let same_disk = format!("muster node approve {name} {key} --replace-key");
     let hint = match is_up {
         true => format!("{new_disk}; if it already runs as that node, {same_disk}"),

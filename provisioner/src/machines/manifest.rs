@@ -72,31 +72,55 @@ pub fn manifest(
     name: &NodeName,
     taken: Number,
 ) -> Result<Result<Numbered<Manifest>, NoManifest>, StoreError> {
-    let (config, row) = (&cx.config, machine_row(tx, name)?);
+    let mut manifest = match draft_manifest(cx, tx, record, name)? {
+        Ok(draft) => draft,
+        Err(why) => return Ok(Err(why)),
+    };
+    let (row_key, content) = (manifest_key(name), Digest::of(&wire::encode(&manifest)));
+    if let Some((saved, expires_at)) = saved(cx, tx, &row_key, content)?
+        // After an old copy of the store was put back, the node may have a later manifest with other content.
+&& (taken <= saved.number || taken > cx.moment(tx, now)?.newest)
+&& (saved.number == taken || expires_at > now.unix() + RENEW_S)
+    {
+        return Ok(Ok(saved));
+    }
+    let (number, expires_at) = (tx.next_number(cx.online.number)?, now.unix() + VALID_S);
+    (manifest.number, manifest.expires_at) = (number, expires_at);
+    save(tx, &row_key, CurrentRow { number, content, expires_at }, cx.sign(&manifest)).map(Ok)
+}
+
+/// What this node's manifest would say now, without its number and expiry.
+pub fn draft_manifest(
+    cx: &Context,
+    view: &impl Read,
+    record: &Record,
+    name: &NodeName,
+) -> Result<Result<Manifest, NoManifest>, StoreError> {
+    let (config, row) = (&cx.config, machine_row(view, name)?);
     let Some(machine) = config.machine(name) else { return Ok(Err(NoManifest::NotDeclared(name.clone()))) };
     let Some(key) = row.key() else { return Ok(Err(NoManifest::NotAdmitted(name.clone()))) };
     let Some(inventory) = &row.inventory else { return Ok(Err(NoManifest::NoInventory)) };
-    let versions = pinned::current(tx, config, record, machine, &row)?;
-    let (k3s, kata) = match files(tx, config, machine, inventory.arch, &versions)? {
+    let versions = pinned::current(view, config, record, machine, &row)?;
+    let (k3s, kata) = match files(view, config, machine, inventory.arch, &versions)? {
         Ok(files) => files,
         Err(missing) => return Ok(Err(NoManifest::Missing(missing))),
     };
     let placed = |ArtifactFile { path, mode, digest, bytes }| PlacedFile { path, mode, digest, bytes };
     let servers = config.servers().filter_map(|server| Some((server.name.clone(), server.address?.address)));
-    let mut staged = current_settings(tx, config, record, machine, &row)?;
-    withhold_upgrade_options(tx, config, &mut staged, &versions.k3s)?;
+    let mut staged = current_settings(view, config, record, machine, &row)?;
+    withhold_upgrade_options(view, config, &mut staged, &versions.k3s)?;
     let declared = declared_settings(config, machine, &row);
     // Reading the last manifest verifies its signature, so that comes last.
     if staged != declared {
         let mut safe = staged.clone();
-        drop_failed_values(tx, &mut safe, &[&declared])?;
+        drop_failed_values(view, &mut safe, &[&declared])?;
         if safe != staged
-            && let Some(last) = read_last_manifest(cx, tx, name)?
+            && let Some(last) = read_last_manifest(cx, view, name)?
         {
-            drop_failed_values(tx, &mut staged, &[&declared, &StagedSettings::of(&last)])?;
+            drop_failed_values(view, &mut staged, &[&declared, &StagedSettings::of(&last)])?;
         }
     }
-    let mut manifest = Manifest {
+    Ok(Ok(Manifest {
         number: Number::default(),
         node: machine.name.clone(),
         key,
@@ -131,30 +155,19 @@ pub fn manifest(
             k3s: staged.dependent_options,
             network_files: staged.network_files,
             image_pulls: staged.image_pulls,
-            retry_before: tx.get(SETTINGS_RETRIES, &retry_key(name))?,
+            retry_before: view.get(SETTINGS_RETRIES, &retry_key(name))?,
         },
         // All labels are set through the API. Agents of the first release write what is here into k3s's configuration.
         labels: machine.labels.iter().filter(|(key, _)| kubelet_may_set(key)).cloned().collect(),
         taints: machine.taints.clone(),
         authorized_keys: config.authorized_keys.clone(),
         detected: class_by_rule(inventory, &config.hardware),
-        registries: registries(tx, config)?,
+        registries: registries(view, config)?,
         moved_to: row.moved_to,
         // A machine with `os = "muster"` can still run its own system.
         data_disks: if row.adopted { Vec::new() } else { machine.data_disks.clone() },
         expires_at: 0,
-    };
-    let (row_key, content) = (manifest_key(name), Digest::of(&wire::encode(&manifest)));
-    if let Some((saved, expires_at)) = saved(cx, tx, &row_key, content)?
-        // After an old copy of the store was put back, the node may have a later manifest with other content.
-&& (taken <= saved.number || taken > cx.moment(tx, now)?.newest)
-&& (saved.number == taken || expires_at > now.unix() + RENEW_S)
-    {
-        return Ok(Ok(saved));
-    }
-    let (number, expires_at) = (tx.next_number(cx.online.number)?, now.unix() + VALID_S);
-    (manifest.number, manifest.expires_at) = (number, expires_at);
-    save(tx, &row_key, CurrentRow { number, content, expires_at }, cx.sign(&manifest)).map(Ok)
+    }))
 }
 
 fn manifest_key(name: &NodeName) -> String {

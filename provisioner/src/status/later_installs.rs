@@ -31,6 +31,17 @@ impl LaterIdentity {
             && self.role == declared.role
             && self.address.is_none_or(|address| declared.address.is_some_and(|it| it.address == address))
     }
+
+    /// The part of a held change that this install has made, if that explains all of its identity.
+    pub fn find_made_part(&self, IdentityChange { from, to }: &IdentityChange) -> Option<IdentityChange> {
+        let made = [to.address, from.address]
+            .map(|address| NodeIdentity { name: self.name.clone(), role: self.role, address })
+            .into_iter()
+            .find(|made| self.is(made))?;
+        let is_declared =
+            [&from.name, &to.name].contains(&&made.name) && [from.role, to.role].contains(&made.role);
+        is_declared.then(|| IdentityChange { from: from.clone(), to: made })
+    }
 }
 
 impl LaterInstalls {

@@ -19,7 +19,7 @@ use crate::store::{Read, Store, StoreError, Tx};
 use muster_protocol::ids::{Mac, NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::Status;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, UNIX_EPOCH};
 
 pub const NEWER_AGENT: &str = "its agent is newer than this muster: update muster";
@@ -35,6 +35,8 @@ pub struct Observed {
     pub clones: Clones,
     pub later_installs: LaterInstalls,
     pub retired: RetiredMachines,
+    /// The servers whose first manifest after a restore waits for the permit.
+    pub withheld_manifests: BTreeSet<NodeName>,
     /// The newest roster that each admitted key has confirmed.
     pub rosters: BTreeMap<Fingerprint, Number>,
     /// Until when a teardown waits for each machine's next message, on the monotonic clock.
@@ -210,6 +212,7 @@ impl Observed {
     pub fn forget(&mut self, name: &NodeName) {
         self.live.remove(name);
         self.claimants.remove(name);
+        self.withheld_manifests.remove(name);
         self.later_installs.identities.remove(name);
     }
 }

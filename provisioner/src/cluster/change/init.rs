@@ -90,14 +90,14 @@ pub fn blank(view: &ClusterView<'_>, server: &DeclaredServer) -> Result<(), NotB
     if report.record != GateRecord::Fresh {
         return Err(NotBlank::StartedBefore(name));
     }
-    if report.granted.is_some() {
-        return Err(NotBlank::HasGrant(name));
-    }
+
     if report.own.is_some() {
         return Err(NotBlank::RunsK3s(name));
     }
     match report.outside.iter().find(|seen| seen.ca.is_some()) {
         Some(seen) => Err(NotBlank::SeesCluster(name, seen.address)),
+        // This comes last, because `muster cluster init --abandon` accepts it.
+        None if report.granted.is_some() => Err(NotBlank::HasGrant(name)),
         None => Ok(()),
     }
 }

@@ -5,7 +5,7 @@ use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::disruption::is_stuck;
 use crate::cluster::disruption::may_begin;
 use crate::cluster::evidence::{
-    Agreed, ClusterView, DeclaredServer, LastReport, SILENT_MS, agreed, clocks, is_same,
+    Agreed, ClusterView, DeclaredServer, LastReport, SILENT_MS, agreed, clocks, is_same, others,
 };
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{JoinPhase, Work};
@@ -91,6 +91,13 @@ pub fn may_lock(
 ) -> Result<(), JoinBlocked> {
     if let Some(why) = wait_for_third(record, identity, view, joiner) {
         return Err(JoinBlocked::Because(why));
+    }
+    // Another machine has had its name. The voters cannot agree while that one's member is missing.
+    if view.fresh(&joiner.name).is_some_and(|latest| latest.report.record == GateRecord::Fresh)
+        && let Ok(others) = others(view, identity, joiner)
+        && let Some(member) = others.lists(joiner).filter(|member| !member.learner)
+    {
+        return Err(JoinBlocked::Because(Wait::OldMemberListed(joiner.name.clone(), member.id)));
     }
     may_begin(record, view, &joiner.name, Disruption::Join)
         .map_err(|why| JoinBlocked::Because(why.into()))?;

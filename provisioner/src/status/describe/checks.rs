@@ -241,6 +241,12 @@ impl Sources<'_> {
             let hint = format!("muster node approve {name} {}", admitted.key.fingerprint());
             found.add(ConditionCode::NotAdmitted.because(message).with_hint(hint));
         }
+        if running.is_some() && self.observed.withheld_manifests.contains(name) {
+            let why = "since the provisioner's restore, no edit reaches it until etcd can spare it, not even a revoked SSH key";
+            found.add(
+                ConditionCode::SettingsPending.because(why).with_hint("start or repair the other servers"),
+            );
+        }
         let partitions =
             self.cluster.record().change_of(name).and_then(|it| find_blocking_partitions(row, it));
         found.extend(partitions.map(|why| ConditionCode::DiskNotEmpty.because(why.to_string())));

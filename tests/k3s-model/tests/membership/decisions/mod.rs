@@ -56,7 +56,7 @@ fn each_obstacle_alone_prevents_a_join_and_is_named() {
         (
             "it is listed by name",
             |s| s.also_listed(EtcdMember { peer: None, ..member(3) }),
-            Wait::EtcdSilent(name(3)),
+            Wait::OldMemberListed(name(3), 3),
         ),
         ("it is listed by address", |s| s.also_listed(unstarted(3)), Wait::MemberNotStarted(3)),
         ("two lists", |s| s.own(2).members = Ok(vec![member(2)]), Wait::ListsDiffer(name(2), name(1))),

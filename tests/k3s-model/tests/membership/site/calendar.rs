@@ -31,9 +31,14 @@ impl Site {
             self.jump_to(chance);
             for _ in 0..TURNS {
                 self.jump_to((self.service.clock().unix() + 1).next_multiple_of(TURN_S));
-                let stops = self.witness.stopped.len();
+                let deadline = self.now + 120_000;
+                let mut stops = self.witness.stopped.len();
                 self.run_for(7);
-                self.run_for(if self.witness.stopped.len() > stops { 30 } else { 0 });
+                // After a jump, the election that follows a stop would seem to have taken days.
+                while std::mem::replace(&mut stops, self.witness.stopped.len()) < stops && self.now < deadline
+                {
+                    self.run_for(30);
+                }
             }
         }
         self.jump_to(end);

@@ -607,3 +607,26 @@ fn a_third_server_gets_the_agent_that_its_rename_needs() {
         &[Ask(Rename(2)), Ask(Node(Cancel, 2)), Ask(Node(NodeAction::Rollback, 2)), Ask(Grow)],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_removed_worker_with_a_pending_rename_can_be_replaced() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Rename(2)),
+            Ask(Node(Cancel, 2)),
+            Suffer(Split(180)),
+            Wait(23),
+            Ask(Node(NodeAction::Remove, 2)),
+            Wait(27),
+            Ask(NewPc(2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_dies_before_its_demotion_gets_a_hint() {
+    check(Shape::new(3, 1), &[Ask(SwapRoles(3, 2)), Ask(Node(Cancel, 3)), Suffer(DeadMachine(2))]);
+}

@@ -660,3 +660,74 @@ fn a_restore_from_the_backup_does_not_run_beside_its_repetition() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_status_says_that_no_edit_reaches_a_needed_server_after_a_restore() {
+    let mut site = Site::install(Shape::new(3, 0));
+    let look = |site: &Site| {
+        let has_keys = !site.node(0).unwrap().manifest().authorized_keys.is_empty();
+        (has_keys, site.describe().contains("not even a revoked SSH key"))
+    };
+    site.request(AddModule).unwrap();
+    site.recover();
+    site.save_backup();
+    site.switch_off(2);
+    site.request(RestoreProvisioner).unwrap();
+    site.request(Edit { key: "ssh/authorized_keys", place: 0, removes: false }).unwrap();
+    site.run_for(30);
+    assert_eq!(look(&site), (false, true));
+    site.switch_on(2);
+    site.run_for(120);
+    assert_eq!(look(&site), (true, false));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_has_moved_since_the_backup_can_be_demoted() {
+    check(
+        Shape::new(5, 1),
+        &[
+            Ask(Edit { key: "machine/*/address", place: 1, removes: false }),
+            Wait(92),
+            Ask(SwapRoles(5, 1)),
+            Ask(RestoreProvisioner),
+            Wait(19),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_withheld_manifest_does_not_count_as_running() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(AddFatal(Harm::CrashesKernel)),
+            AwaitProgress(6),
+            Ask(SaveBackup),
+            Wait(193),
+            Ask(RestoreProvisioner),
+            Wait(36),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_successor_gets_a_hint_if_its_predecessor_has_joined_again() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(PowerOff(0)),
+            Wait(26),
+            Ask(NewPc(0)),
+            Wait(40),
+            Ask(RestoreProvisioner),
+            Suffer(EndAll),
+            AwaitProgress(9),
+            Suffer(PowerOff(3)),
+            Wait(32),
+        ],
+    );
+}
