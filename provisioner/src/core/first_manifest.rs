@@ -33,8 +33,11 @@ impl Core {
         {
             return Ok(true);
         }
-        let settings = draft_manifest(&self.cx, &view, self.cluster.record(), name)?.ok().map(|it| it.settings);
-        if settings.is_none_or(|it| it.sysctls.is_empty() && it.modules.is_empty() && it.network_files.is_empty()) {
+        let settings =
+            draft_manifest(&self.cx, &view, self.cluster.record(), name)?.ok().map(|it| it.settings);
+        if settings
+            .is_none_or(|it| it.sysctls.is_empty() && it.modules.is_empty() && it.network_files.is_empty())
+        {
             return Ok(true);
         }
         self.write(now, |step| match step.cluster.may_stop(&step.moment()?, name, Disruption::Settings) {

@@ -6,10 +6,11 @@ use super::Core;
 use super::transaction::Transaction;
 use crate::cluster::controller::Event;
 
-use crate::cluster::phases::Work;
+use crate::cluster::phases::{UpgradePhase, Work};
+use crate::cluster::reasons::Wait;
 use crate::cluster::record::Change;
 use crate::cluster::record::Cluster;
-use crate::cluster::versions::{may_follow, wanted};
+use crate::cluster::versions::{gap, may_follow, wanted};
 use crate::config::checked::MachineConfig;
 use crate::config::identity::IdentityChange;
 use crate::context::{Now, Requester};
@@ -21,7 +22,7 @@ use crate::status::later_installs::LaterIdentity;
 use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_key};
 use crate::store::{Read, StoreError, events, generation};
 use muster_protocol::etcd::GateRecord;
-use muster_protocol::hello::{Hello, MarkerSummary};
+use muster_protocol::hello::Hello;
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
 use muster_protocol::sync::SyncRequest;
@@ -34,6 +35,11 @@ impl Core {
         from: &Requester,
         request: &SyncRequest,
     ) -> Result<(), StoreError> {
+        if let Some((name, install)) = name_of(&self.cx.store.view()?, &from.key)?.zip(request.installed)
+            && self.observed.live(&name).is_none()
+        {
+            self.write(now, |step| step.end_uninformed_reinstall(&name, install))?;
+        }
         let (view, status) = (self.cx.store.view()?, &request.status);
         let (Some(own_name), Some(role)) = (&status.node, status.role) else {
             return Ok(());
@@ -115,7 +121,8 @@ impl Core {
         };
         self.write(now, |step| {
             step.end_restored_change(&name, has_data)?;
-            hello.marker.iter().try_for_each(|marker| step.end_uninformed_reinstall(&name, marker))
+            let marker = hello.marker.filter(|it| it.installed && it.cluster == step.cx.trust.cluster);
+            marker.map_or(Ok(()), |it| step.end_uninformed_reinstall(&name, it.order))
         })
     }
 
@@ -157,17 +164,13 @@ impl Transaction<'_> {
 
     /// Ends a reinstall if the machine's first word shows an install that the store lacks. That may have another name or
     /// role than the node which has left the cluster, and the operator has confirmed the erase without knowing that.
-    fn end_uninformed_reinstall(
-        &mut self,
-        name: &NodeName,
-        marker: &MarkerSummary,
-    ) -> Result<(), StoreError> {
+    fn end_uninformed_reinstall(&mut self, name: &NodeName, install: Number) -> Result<(), StoreError> {
         let change = self.cluster.record().change_of(name);
-        if change.is_some_and(|it| matches!(it.work, Work::Replace { .. }) && marker.order < it.fence)
-            && marker.installed
-            && marker.cluster == self.cx.trust.cluster
+        if change.is_some_and(|it| matches!(it.work, Work::Replace { .. }) && install < it.fence)
             && self.observed.live(name).is_none()
-            && is_later_install(self.tx, name, marker.order)?
+            // The operator has just admitted this key for the reinstall.
+            && !self.observed.later_installs.keys.contains_key(name)
+            && is_later_install(self.tx, name, install)?
         {
             let what = "it was installed after the backup, so its reinstall has ended; repeat the command if you still want it";
             events::note(self.tx, self.now.unix_ms, name.as_str(), what, None)?;
@@ -183,13 +186,22 @@ impl Transaction<'_> {
         name: &NodeName,
         SyncRequest { status, installed, .. }: &SyncRequest,
     ) -> Result<(), StoreError> {
+        let is_restored = generation(self.tx)? > 0;
+        let running = status.evidence.k3s.as_ref().map(|k3s| &k3s.version);
+        // An upgrade from the backup would be a downgrade now.
+        if let Some(change) = self.cluster.record().change_of(name)
+            && let Some((has, to)) = running.zip(change.upgrade_from(UpgradePhase::Check))
+            && matches!(gap(has, &to.k3s), Some(Wait::K3sAhead(..)))
+            && is_restored
+        {
+            self.handle(Event::ChangeObsolete(name))?;
+        }
         let (config, record) = (&self.cx.config, self.cluster.record());
         if record.upgrade_of(name).is_some() || record.awaits(name).is_some() {
             return Ok(());
         }
         let row = machine_row(self.tx, name)?;
         let (Some(k3s), Some(machine)) = (&status.evidence.k3s, config.machine(name)) else { return Ok(()) };
-        let is_restored = generation(self.tx)? > 0;
         if row.versions.as_ref().is_some_and(|saved| {
             !is_restored
                 || saved.k3s == k3s.version

@@ -731,3 +731,47 @@ fn a_successor_gets_a_hint_if_its_predecessor_has_joined_again() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_upgrade_from_the_backup_is_no_downgrade() {
+    check(
+        Shape::new(5, 1),
+        &[
+            Ask(UpgradeWithOption),
+            Wait(118),
+            Ask(SaveBackup),
+            Ask(Edit { key: "machine/*/name", place: 1, removes: false }),
+            Ask(UpgradeWithOption),
+            Wait(217),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_worker_that_was_renamed_after_the_backup_and_is_cut_off_keeps_its_disk() {
+    check(
+        Shape::new(1, 2),
+        &[Ask(Rename(1)), Wait(124), Ask(RestoreProvisioner), Suffer(Split(198)), AwaitProgress(4)],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_join_in_an_old_store_ends_if_its_server_was_removed_since() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(34),
+            AwaitProgress(5),
+            Wait(11),
+            Ask(SaveBackup),
+            AwaitProgress(13),
+            Ask(Node(NodeAction::Remove, 2)),
+            AwaitProgress(11),
+            Ask(PutStoreBack),
+        ],
+    );
+}
