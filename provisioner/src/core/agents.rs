@@ -209,7 +209,6 @@ impl Core {
         }
         let mut reply =
             self.cx.store.write(|tx| self.reply(tx, now, from.fingerprint(), &name, request, server))?;
-
         if server && request.wants_restart {
             reply.postpones_restart = !self.permit_restart(now, &name)?;
         }

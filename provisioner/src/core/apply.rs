@@ -16,7 +16,6 @@ use crate::cluster::record::{Cluster, Record};
 use crate::cluster::versions::{etcd_warnings, runs, wanted};
 use crate::cluster::{edits, subnet_move};
 use crate::config::checked::{Config, Os};
-
 use crate::config::{self, ConfigError};
 use crate::context::{Now, OperatorId};
 use crate::machines::held_settings::{describe_failures, hold_current};

@@ -5,7 +5,6 @@
 use super::Core;
 use super::transaction::Transaction;
 use crate::cluster::controller::Event;
-
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::Change;
