@@ -55,10 +55,11 @@ impl SettingsTrials {
             }
             Outage::Confirmed if !needs_boot => {
                 let has_turn = facts.role == Role::Worker || facts.may_restart_k3s;
-                if has_contact && facts.can_be_spared && (!trial.was_working || facts.is_working && has_turn)
-                {
+                let is_due = if facts.is_working { has_turn } else { !trial.was_working };
+                if has_contact && facts.can_be_spared && is_due {
                     trial.outage = None;
                     trial.failure = None;
+                    trial.was_working |= facts.is_working;
                     *clock = None;
                 }
             }

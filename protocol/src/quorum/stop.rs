@@ -143,6 +143,8 @@ pub enum K3sProcess {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct VoteWatch {
     missing_since_ms: Option<u64>,
+    /// The most peers that have answered in one round since then.
+    most_peers: usize,
     is_lost: bool,
 }
 
@@ -166,10 +168,13 @@ impl VoteWatch {
         if may_vote {
             return Self::default();
         }
-        let since_ms = self.missing_since_ms.unwrap_or(now_ms);
+        // A peer that returns may complete a quorum, which needs time for its election.
+        let peers = outside.iter().filter(|other| other.peer_port).count();
+        let since_ms = self.missing_since_ms.filter(|_| peers <= self.most_peers).unwrap_or(now_ms);
         let has_ended = own.is_none() && k3s == K3sProcess::Stopped;
         Self {
             missing_since_ms: Some(since_ms),
+            most_peers: peers.max(self.most_peers),
             is_lost: has_ended || now_ms.saturating_sub(since_ms) >= BROKEN_AFTER_MS,
         }
     }

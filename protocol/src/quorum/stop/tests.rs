@@ -86,3 +86,14 @@ fn a_single_server_whose_k3s_lists_no_members_can_be_repaired() {
     single.own.as_mut().unwrap().members = Err("connection refused".into());
     assert_eq!(may_stop(&single, Change), Ok(SingleServer));
 }
+
+#[test]
+fn a_lost_server_waits_for_an_election_when_a_peer_returns_but_only_once_for_each() {
+    let mut vote = VoteWatch::default();
+    let rounds = [(0, 1), (30, 1), (31, 2), (60, 2), (61, 2), (62, 1), (63, 2)].map(|(second, up)| {
+        let view = view(5, up);
+        vote = vote.after(second * 1000, K3sProcess::Running, view.own.as_ref(), &view.outside);
+        vote.is_lost
+    });
+    assert_eq!(rounds, [false, true, false, false, true, true, true]);
+}

@@ -675,3 +675,28 @@ fn an_install_of_the_old_k3s_lacks_an_option_that_a_repair_has_added() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_network_file_is_not_tried_again_during_an_election() {
+    check(
+        Shape::new(5, 1),
+        &[
+            Ask(AddFatal(Harm::BreaksProxy)),
+            AwaitProgress(10),
+            Suffer(Blackout { switch_s: 0, has_links: false }),
+            Suffer(CutFromPeers(3)),
+            AwaitProgress(9),
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Suffer(PowerOff(0)),
+            Wait(23),
+            Suffer(CutFromProvisioner(3)),
+            Wait(141),
+            AwaitProgress(10),
+            Suffer(PowerOff(4)),
+            Wait(4),
+            Suffer(EndAll),
+            Wait(4),
+        ],
+    );
+}
