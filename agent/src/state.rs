@@ -261,6 +261,9 @@ pub struct Numbers {
     pub grant: Option<Accepted>,
     pub command: Option<Accepted>,
     pub order: Option<Accepted>,
+    /// The last machine that a manifest has allowed this disk to be in. A provisioner from a backup may not know of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<Fingerprint>,
 }
 
 impl Wire for Numbers {
@@ -268,6 +271,12 @@ impl Wire for Numbers {
 }
 
 impl Numbers {
+    pub fn note_manifest(&mut self, manifest: &Verified<Manifest>) {
+        self.manifest = manifest.accepted();
+        self.delegation = self.delegation.max(manifest.delegation());
+        self.moved_to = manifest.get().moved_to.or(self.moved_to);
+    }
+
     /// The numbers for the provisioner.
     pub fn seen(&self) -> HighestSeen {
         let number = |accepted: Option<Accepted>| accepted.map_or_else(Number::default, |a| a.number);

@@ -29,8 +29,11 @@ fn what_a_node_keeps_is_read_with_and_without_new_fields() {
         grant: accepted(13),
         command: accepted(14),
         order: accepted(12),
+        moved_to: None,
     };
     growing("0.1.0/seen", 1, &seen);
+    let moved_to = Some(samples::node_key().public().fingerprint());
+    growing("0.4.0/seen-moved", 1, &Numbers { moved_to, ..seen });
     let boots = Boots { running: Some("6f1c1b0e".into()), unclean: vec![1_795_505_271] };
     growing("0.1.0/boots", 1, &boots);
     let system = SystemId { image: Digest([2; 32]), uki: Digest([3; 32]) };

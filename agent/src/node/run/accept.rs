@@ -154,13 +154,13 @@ pub(crate) fn first_manifest(
 
 fn keep_manifest(
     root: &Root,
-    numbers: Numbers,
+    mut numbers: Numbers,
     signed: &Signed<Manifest>,
     verified: &Verified<Manifest>,
 ) -> Result<(), NotAccepted> {
     root.write_if_other(MANIFEST, &muster_protocol::wire::encode(signed), 0o600)?;
-    let delegation = numbers.delegation.max(verified.delegation());
-    Ok(root.save(SEEN, &Numbers { manifest: verified.accepted(), delegation, ..numbers })?)
+    numbers.note_manifest(verified);
+    Ok(root.save(SEEN, &numbers)?)
 }
 
 pub(crate) fn roster(root: &Root, trust: &Trust, signed: &Signed<Roster>) -> Result<Roster, NotAccepted> {
@@ -222,7 +222,8 @@ pub(crate) fn clock(trust: &Trust, delegation: u32, nonce: [u8; 16], signed: &Si
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{Cluster, node};
+    use crate::state::{BOOT, BootRecord};
+    use crate::testing::{Cluster, a_boot, node};
     use muster_protocol::grant::Start;
     use muster_protocol::ids::Number;
 
@@ -251,6 +252,26 @@ mod tests {
             "{same:?}"
         );
         assert_eq!(LocalState::read(&root).unwrap().manifest.get(), &newer);
+    }
+
+    #[test]
+    fn a_moved_disk_stays_accepted_until_a_manifest_names_another_machine() {
+        let cluster = Cluster::new();
+        let root = node(&cluster, 4);
+        let [here, elsewhere] = [8, 9].map(|n| Some(cluster.node(n).public().fingerprint()));
+        let boot = BootRecord { firmware_key: here, ..a_boot() };
+        root.write(BOOT, &serde_json::to_vec(&boot).unwrap(), 0o600).unwrap();
+        let may_start =
+            [(11, None), (12, here), (13, None), (14, elsewhere), (15, None)].map(|(n, moved_to)| {
+                take(
+                    &root,
+                    &cluster,
+                    &Manifest { number: Cluster::number(n), moved_to, ..cluster.manifest(4) },
+                )
+                .unwrap();
+                LocalState::read(&root).unwrap().is_in_its_machine().is_ok()
+            });
+        assert_eq!(may_start, [false, true, true, false, false]);
     }
 
     #[test]

@@ -38,6 +38,8 @@ pub struct LocalState {
     pub installation: Number,
     /// The key in the firmware, if it is another one than this disk's.
     pub firmware_key: Option<Fingerprint>,
+    /// The last machine that a manifest has accepted.
+    pub moved_to: Option<Fingerprint>,
 }
 
 impl LocalState {
@@ -53,7 +55,8 @@ impl LocalState {
         let installation = boot.and_then(|boot| boot.order).unwrap_or_default();
         let saved = GateState::load(root)?;
         let restored = restore::fence(root, &trust);
-        Ok(Self { trust, key, manifest, servers, saved, restored, installation, firmware_key })
+        let moved_to = root.numbers()?.moved_to;
+        Ok(Self { trust, key, manifest, servers, saved, restored, installation, firmware_key, moved_to })
     }
 
     /// As [`Self::read`], with the options for the version that is going to start.
@@ -80,7 +83,7 @@ impl LocalState {
     /// A disk in another machine would make a second node with this name, unless an operator has accepted the move.
     pub fn is_in_its_machine(&self) -> Result<(), GateRefusal> {
         let manifest = self.manifest.get();
-        match self.firmware_key.filter(|machine| manifest.moved_to != Some(*machine)) {
+        match self.firmware_key.filter(|machine| manifest.moved_to.or(self.moved_to) != Some(*machine)) {
             Some(machine) => Err(GateRefusal::OtherMachine { node: manifest.node.clone(), machine }),
             None => Ok(()),
         }

@@ -200,6 +200,7 @@ impl Site {
                 restored: Number::default(),
                 installation: boot.order.unwrap_or_default(),
                 firmware_key: None,
+                moved_to: None,
             },
             numbers: Numbers { manifest: signed.accepted(), ..Numbers::default() },
             roster: None,

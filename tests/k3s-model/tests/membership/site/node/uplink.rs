@@ -172,7 +172,8 @@ impl Site {
             .verify(&reply.manifest, node.numbers.manifest, unix_s)
             .filter(|it| it.get().role == node.role())
         {
-            (node.numbers.manifest, node.run.next_round) = (new.accepted(), self.now);
+            node.numbers.note_manifest(&new);
+            (node.local.moved_to, node.run.next_round) = (node.numbers.moved_to, self.now);
             let old = std::mem::replace(&mut node.signed, new.clone());
             node.read_manifest();
             node.run.memory.install_again();
