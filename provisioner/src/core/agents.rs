@@ -462,7 +462,14 @@ fn unadmitted_sync(
 ) -> Result<(), StoreError> {
     let (cx, now, tx) = (step.cx, step.now, &mut *step.tx);
     let claimed = request.status.node.clone().filter(|name| cx.config.machine(name).is_some());
-    let Some(name) = claimed.or(step.observed.name(tx, requester)?) else { return Ok(()) };
+    let known = step.observed.name(tx, requester)?.filter(|name| cx.config.machine(name).is_some());
+    // Its entry may have been renamed since. Then it runs at the address of an admitted node.
+    let rival =
+        match cx.config.machines.iter().find(|it| it.ip().is_some() && it.ip() == request.status.address) {
+            Some(machine) => machine_row(tx, &machine.name)?.admitted.map(|_| machine.name.clone()),
+            None => None,
+        };
+    let Some(name) = claimed.or(known).or(rival) else { return Ok(()) };
     step.alarms.compare_numbers(cx, tx, now, &name, false, (&request.seen, request.installed))?;
     if let Some(mac) = cx.config.machine(&name).and_then(|machine| machine.macs.first()) {
         let why = "it is running, but its key is not admitted here";

@@ -256,7 +256,9 @@ impl Sources<'_> {
             MachineState::Reported(State::Installed | State::Joining | State::Ready | State::Degraded)
         );
         let work = self.cluster.record().change_of(name).map(|change| &change.work);
-        if runs && matches!(work, None | Some(Work::Init { .. } | Work::Join { .. })) {
+        // The hint for a machine that was replaced after the backup could erase its successor.
+        let has_successor = later.keys.contains_key(name) && found.has(ConditionCode::NameClaimed);
+        if runs && !has_successor && matches!(work, None | Some(Work::Init { .. } | Work::Join { .. })) {
             let wait = self.cluster.waiting().get(name);
             found.extend(wait.map(|wait| ConditionCode::ClusterWaits.hinted(wait.to_hinted())));
         }

@@ -1,6 +1,7 @@
 //! The shortest steps to faults that random runs have found. mutants.py puts those of this file back.
 
 mod changes;
+mod cluster_restores;
 mod restores;
 mod settings;
 

@@ -10,12 +10,6 @@ fn a_node_keeps_the_name_that_it_got_after_the_backup() {
 
 #[test]
 #[ignore = "slow"]
-fn a_server_keeps_the_role_that_it_got_after_the_backup() {
-    check(Shape::new(1, 2), &[Ask(Grow), Wait(196), Ask(RestoreCluster), Wait(20), Ask(PutStoreBack)]);
-}
-
-#[test]
-#[ignore = "slow"]
 fn a_later_replacement_is_admitted_without_an_install() {
     check(
         Shape::new(1, 2),
@@ -122,56 +116,6 @@ fn a_store_that_only_a_worker_knows_to_be_old_can_be_thawed() {
             Ask(RestoreProvisioner),
             AwaitProgress(2),
             Ask(PutStoreBack),
-        ],
-    );
-}
-
-#[test]
-#[ignore = "slow"]
-fn an_address_from_a_restore_after_the_backup_can_be_declared() {
-    check(
-        Shape { adopted: 1, ..Shape::new(1, 0) },
-        &[
-            Ask(RestoreCluster),
-            Ask(NewAddress(0)),
-            Wait(18),
-            Suffer(Blackout { switch_s: 0, has_links: false }),
-            Wait(18),
-            Ask(RestoreProvisioner),
-            Ask(Edit { key: "machine/*/modules", place: 0, removes: false }),
-        ],
-    );
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_cluster_that_was_restored_and_has_grown_since_the_backup_can_be_confirmed() {
-    check(
-        Shape::new(3, 0),
-        &[
-            Ask(RestoreCluster),
-            Wait(17),
-            AwaitProgress(6),
-            Ask(DeclareNewPc(0)),
-            Wait(26),
-            AwaitProgress(5),
-            Ask(RestoreProvisioner),
-        ],
-    );
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_restore_that_has_ended_since_the_backup_is_recognised() {
-    check(
-        PARTLY_JOINED,
-        &[
-            Ask(RestoreCluster),
-            AwaitProgress(6),
-            Wait(5),
-            Ask(SaveBackup),
-            AwaitProgress(10),
-            Ask(RestoreProvisioner),
         ],
     );
 }
@@ -331,15 +275,6 @@ fn a_cluster_whose_only_voter_dies_during_a_join_can_be_abandoned() {
 
 #[test]
 #[ignore = "slow"]
-fn a_lost_server_with_a_new_address_gets_a_hint() {
-    check(
-        Shape::new(1, 2),
-        &[Ask(Grow), AwaitProgress(8), Ask(Node(Cancel, 1)), Ask(NewAddress(1)), Ask(RestoreCluster)],
-    );
-}
-
-#[test]
-#[ignore = "slow"]
 fn an_init_that_began_after_the_backup_continues() {
     check(
         NEW_CLUSTER,
@@ -434,42 +369,6 @@ fn a_removal_in_a_backup_spares_a_later_install() {
 #[ignore = "slow"]
 fn a_later_install_is_drained_under_its_own_name() {
     check(Shape::new(1, 2), &[Ask(Rename(1)), AwaitProgress(9), Ask(Grow), Ask(PutStoreBack)]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_backup_of_a_restore_recognises_a_later_one() {
-    check(
-        Shape::new(3, 0),
-        &[
-            Ask(AddArgument),
-            Wait(54),
-            Wait(35),
-            Ask(RestoreCluster),
-            Wait(7),
-            Ask(SaveBackup),
-            Ask(RestoreCluster),
-            AwaitProgress(4),
-            Ask(PutStoreBack),
-        ],
-    );
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_restore_waits_for_its_k3s() {
-    check(
-        Shape::new(3, 0),
-        &[
-            Suffer(WrongClock { at: 2, offset_s: 2592000 }),
-            Ask(RestoreCluster),
-            Ask(UpgradeWithOption),
-            AwaitProgress(1),
-            Suffer(ProvisionerLosesClock),
-            Ask(RestoreCluster),
-            Wait(122),
-        ],
-    );
 }
 
 #[test]
@@ -589,22 +488,6 @@ fn an_approval_of_a_later_install_ends_the_reinstall_of_its_predecessor() {
 
 #[test]
 #[ignore = "slow"]
-fn the_member_list_of_an_old_server_permits_no_stop() {
-    check(
-        PARTLY_JOINED,
-        &[
-            Ask(RestoreCluster),
-            Wait(73),
-            Ask(NewPc(2)),
-            Wait(150),
-            Ask(AddModule),
-            Suffer(Blackout { switch_s: 600, has_links: false }),
-        ],
-    );
-}
-
-#[test]
-#[ignore = "slow"]
 fn a_worker_that_was_renamed_after_the_backup_and_is_off_keeps_its_disk() {
     check(
         Shape::new(1, 2),
@@ -636,27 +519,6 @@ fn two_later_installs_do_not_take_turns_in_being_approved() {
             Ask(Grow),
             Wait(187),
             Ask(RestoreProvisioner),
-        ],
-    );
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_restore_from_the_backup_does_not_run_beside_its_repetition() {
-    check(
-        Shape::new(3, 0),
-        &[
-            Ask(AddArgument),
-            Wait(89),
-            Ask(RestoreCluster),
-            Wait(7),
-            Ask(SaveBackup),
-            Ask(RestoreCluster),
-            AwaitProgress(4),
-            Ask(PutStoreBack),
-            Wait(6),
-            Suffer(Blackout { switch_s: 600, has_links: true }),
-            Ask(FollowHints),
         ],
     );
 }
@@ -773,5 +635,49 @@ fn a_join_in_an_old_store_ends_if_its_server_was_removed_since() {
             AwaitProgress(11),
             Ask(PutStoreBack),
         ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_moved_disk_stays_accepted() {
+    check(
+        Shape::new(5, 1),
+        &[
+            Suffer(MoveDisk(6)),
+            Wait(14),
+            PassDays(200),
+            Ask(FollowHints),
+            Wait(5),
+            Ask(RestoreProvisioner),
+            AwaitProgress(9),
+            PassDays(200),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_hint_for_a_replaced_server_erases_its_successor() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Ask(AddModule),
+            Ask(DeclareNewPc(2)),
+            Wait(197),
+            Suffer(Blackout { switch_s: 30, has_links: true }),
+            Ask(RestoreProvisioner),
+            AwaitProgress(6),
+            Ask(FollowHints),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_replacement_from_after_the_backup_stays_in_the_status_after_a_rename() {
+    check(
+        PARTLY_JOINED,
+        &[Ask(NewPc(2)), AwaitProgress(9), Ask(RestoreProvisioner), AwaitProgress(1), Ask(Rename(2))],
     );
 }
