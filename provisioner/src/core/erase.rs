@@ -131,6 +131,8 @@ impl Core {
                 return save_erase_state(tx, now, row, failed(reason)).map(|()| None);
             }
             let EraseTarget { node, key, .. } = row.target;
+            // A node accepts commands only under its own name, which a store from a backup may lack.
+            let node = request.status.node.clone().unwrap_or(node);
             let action = Action::Reboot { reinstall: true };
             Ok(Some(self.cx.sign(&Command { fence, node, key, action, expires_at: now.unix() + VALID_S })))
         })

@@ -83,7 +83,7 @@ impl Core {
                     let expires_at = now.unix() + VALID_S;
                     Some(self.cx.sign(&Command {
                         fence,
-                        node: target.node,
+                        node: request.status.node.clone().unwrap_or(target.node),
                         key: target.key,
                         action: Action::Leave,
                         expires_at,

@@ -681,3 +681,12 @@ fn a_replacement_from_after_the_backup_stays_in_the_status_after_a_rename() {
         &[Ask(NewPc(2)), AwaitProgress(9), Ask(RestoreProvisioner), AwaitProgress(1), Ask(Rename(2))],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_teardown_reaches_a_node_that_was_renamed_after_the_backup() {
+    check(
+        Shape::new(3, 0),
+        &[Ask(Rename(2)), AwaitProgress(10), AwaitProgress(4), Ask(RestoreProvisioner), Ask(Destroy)],
+    );
+}
