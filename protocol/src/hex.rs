@@ -33,11 +33,10 @@ macro_rules! text_or_bytes {
 pub(crate) use text_or_bytes;
 
 pub(crate) fn write(bytes: &[u8]) -> String {
-    use fmt::Write;
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut text = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
-        // Writing to a String cannot fail.
-        let _ok = write!(text, "{byte:02x}");
+        text.extend([byte >> 4, byte & 15].map(|half| char::from(DIGITS[usize::from(half)])));
     }
     text
 }
