@@ -1,6 +1,6 @@
 //! Runs random requests and faults. A failure prints its seed, and the fewest steps that still cause it.
 
-use crate::site::steps::{Step, draw_steps};
+use crate::site::steps::{Step, draw_steps, vary_steps};
 use crate::site::{Shape, Site, reach};
 use std::cell::OnceCell;
 use std::time::Instant;
@@ -54,6 +54,28 @@ fn read_number(name: &str, default: u64) -> u64 {
         .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
 }
 
+/// Plays these steps. If they break an invariant, returns the fewest that do, and what has happened.
+fn find_failure(cluster: &Site, steps: Vec<Step>) -> Option<String> {
+    let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| play(cluster, &steps)));
+    let site = run.unwrap_or_else(|_| panic!("these steps panic with {:?}: {steps:?}", cluster.shape));
+    let broken = verdict(&site)?;
+    if std::env::var("MUSTER_SHRINK").as_deref() == Ok("no") {
+        return Some(format!("{:?}\n{}\n", cluster.shape, site.describe()));
+    }
+    let steps = shrink(cluster, steps, &broken);
+    Some(format!("{:?}\n{steps:?}\n{}\n", cluster.shape, play(cluster, &steps).describe()))
+}
+
+/// Looks for relatives of a fixed fault, in `MUSTER_VARIATIONS` runs that resemble its steps.
+pub(super) fn check_variations(cluster: &Site, steps: &[Step]) {
+    let first = read_number("MUSTER_FIRST_SEED", 0);
+    for seed in first..first + read_number("MUSTER_VARIATIONS", 0) {
+        if let Some(failure) = find_failure(cluster, vary_steps(seed, cluster.shape.places(), steps)) {
+            panic!("seed {seed} fails, as a variation: {failure}");
+        }
+    }
+}
+
 fn check_seeds(seeds: impl Iterator<Item = u64>) {
     let clusters = SHAPES.map(|_| OnceCell::new());
     let focus = std::env::var("MUSTER_FOCUS").unwrap_or_default();
@@ -68,16 +90,8 @@ fn check_seeds(seeds: impl Iterator<Item = u64>) {
         }
         runs += 1;
         requests += steps.iter().filter(|step| matches!(step, Step::Ask(_))).count();
-        let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| play(cluster, &steps)));
-        let site = run.unwrap_or_else(|_| panic!("seed {seed} panics: {steps:?}"));
-        let Some(broken) = verdict(&site) else { continue };
-        println!("seed {seed} fails, in run {runs}: {:?}", cluster.shape);
-        if std::env::var("MUSTER_SHRINK").as_deref() == Ok("no") {
-            println!("{}\n", site.describe());
-        } else {
-            let steps = shrink(cluster, steps, &broken);
-            println!("{steps:?}\n{}\n", play(cluster, &steps).describe());
-        }
+        let Some(failure) = find_failure(cluster, steps) else { continue };
+        println!("seed {seed} fails, in run {runs}: {failure}");
         failed.push(seed);
         if failed.len() as u64 == read_number("MUSTER_FAILURES", 1) {
             break;

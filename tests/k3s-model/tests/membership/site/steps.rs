@@ -140,6 +140,28 @@ pub(crate) fn draw_steps(seed: u64, places: usize, count: usize) -> Vec<Step> {
     steps
 }
 
+/// The same steps with other timing, and with a few random ones between them.
+pub(crate) fn vary_steps(seed: u64, places: usize, steps: &[Step]) -> Vec<Step> {
+    const ADDED: usize = 3;
+    // Each list of steps gets other additions from the same seed.
+    let seed = format!("{steps:?}").bytes().fold(seed, |sum, byte| Random::new(sum ^ u64::from(byte)).any());
+    let random = &mut Random::new(seed);
+    let mut varied = steps.to_vec();
+    for step in &mut varied {
+        if let Step::Wait(length) | Step::AwaitProgress(length) = step
+            && random.once_in(4)
+        {
+            *length = 1 + random.below(2 * *length);
+        }
+    }
+    for _ in 0..ADDED {
+        // An earlier step often keeps the run from the state in which the fault was.
+        let at = if random.once_in(2) { varied.len() } else { random.below(varied.len() as u64) as usize };
+        varied.splice(at..at, draw_steps(random.any(), places, 1));
+    }
+    varied
+}
+
 impl Site {
     pub(super) fn is_over(&self) -> bool {
         self.witness.violation.is_some() || self.owner.has_destroyed_cluster

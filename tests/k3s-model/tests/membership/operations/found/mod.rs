@@ -5,7 +5,7 @@ mod cluster_restores;
 mod restores;
 mod settings;
 
-use super::random::{PARTLY_JOINED, install, play};
+use super::random::{PARTLY_JOINED, check_variations, install, play};
 use crate::site::faults::Fault::*;
 use crate::site::owner::edits::Harm;
 use crate::site::owner::requests::Request::*;
@@ -19,8 +19,10 @@ const NEW_SINGLE: Shape = Shape { voters: 0, ..Shape::new(1, 0) };
 
 #[track_caller]
 fn check(shape: Shape, steps: &[Step]) {
-    let site = play(&install(shape), steps);
+    let cluster = install(shape);
+    let site = play(&cluster, steps);
     assert!(site.witness.violation.is_none(), "{}", site.describe());
+    check_variations(&cluster, steps);
 }
 
 #[test]
