@@ -27,7 +27,7 @@ FAULTS = [
     ("random_requests.one-failed-probe-means-no-vote", RULE,
      "!health::has_just_failed(view, node)", "FAULT || @"),
     ("random_requests.one-failed-probe-means-no-vote", RULE,
-     "health::keeps_failing(view, &server.name)", "(FAULT || @)"),
+     "health::keeps_failing(view, &server.name) && !health::has_just_served(view, &server.name)", "(FAULT || @)"),
     ("random_requests.a-trial-ignores-an-ordered-stop", RULE,
      "!is_repair && holder.is_stopping", "!(FAULT && kind == Disruption::Settings) && @"),
     ("random_requests.a-trial-ignores-an-ordered-stop", RULE,

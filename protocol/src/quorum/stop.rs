@@ -10,6 +10,8 @@ use alloc::vec::Vec;
 
 /// How long probes must fail before a running k3s counts as broken. An election or a slow disk is over sooner.
 pub const BROKEN_AFTER_MS: u64 = 30_000;
+/// How often a server without a quorum waits for an election. A peer in a crash loop must not hold up its repair for ever.
+const MAX_RETURNS: u8 = 4;
 
 /// Why a node wants to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,8 +145,10 @@ pub enum K3sProcess {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct VoteWatch {
     missing_since_ms: Option<u64>,
-    /// The most peers that have answered in one round since then.
-    most_peers: usize,
+    /// How many peers answered in the last round.
+    peers: usize,
+    /// How often a returning peer has renewed the wait.
+    returns: u8,
     is_lost: bool,
 }
 
@@ -170,11 +174,14 @@ impl VoteWatch {
         }
         // A peer that returns may complete a quorum, which needs time for its election.
         let peers = outside.iter().filter(|other| other.peer_port).count();
-        let since_ms = self.missing_since_ms.filter(|_| peers <= self.most_peers).unwrap_or(now_ms);
+        let has_returned =
+            self.missing_since_ms.is_some() && peers > self.peers && self.returns < MAX_RETURNS;
+        let since_ms = self.missing_since_ms.filter(|_| !has_returned).unwrap_or(now_ms);
         let has_ended = own.is_none() && k3s == K3sProcess::Stopped;
         Self {
             missing_since_ms: Some(since_ms),
-            most_peers: peers.max(self.most_peers),
+            peers,
+            returns: self.returns + u8::from(has_returned),
             is_lost: has_ended || now_ms.saturating_sub(since_ms) >= BROKEN_AFTER_MS,
         }
     }

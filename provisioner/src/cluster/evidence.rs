@@ -60,6 +60,11 @@ impl LastReport {
         matches!(self.report.record, GateRecord::Joining { .. }) || self.report.granted.is_some()
     }
 
+    /// Whether it is a healthy voter, and its API server is ready.
+    pub fn is_serving_voter(&self) -> bool {
+        self.report.own.as_ref().is_some_and(|own| own.healthy && own.ready && !own.learner)
+    }
+
     /// For a server. One probe without an answer is not enough: k3s must not be running either.
     pub fn is_etcd_down(&self) -> bool {
         self.report.own.is_none() && self.report.unit != "active"

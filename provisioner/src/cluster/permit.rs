@@ -152,6 +152,8 @@ impl Pauses {
 pub struct PermitTimers {
     /// The last report in which each server worked.
     pub(super) worked_at: BTreeMap<NodeName, u64>,
+    /// The same for its etcd and API server, whatever its kubelet did.
+    pub(super) served_at: BTreeMap<NodeName, u64>,
     /// When each [`OrderedStop`] could last be sent.
     pub(super) ordered_at: BTreeMap<NodeName, u64>,
     /// The phase of each node's change, and when it began.

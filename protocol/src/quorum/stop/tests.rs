@@ -88,12 +88,16 @@ fn a_single_server_whose_k3s_lists_no_members_can_be_repaired() {
 }
 
 #[test]
-fn a_lost_server_waits_for_an_election_when_a_peer_returns_but_only_once_for_each() {
+fn a_lost_server_waits_for_an_election_when_a_peer_returns_but_not_for_ever() {
     let mut vote = VoteWatch::default();
-    let rounds = [(0, 1), (30, 1), (31, 2), (60, 2), (61, 2), (62, 1), (63, 2)].map(|(second, up)| {
+    let mut is_lost = |second: u64, up| {
         let view = view(5, up);
         vote = vote.after(second * 1000, K3sProcess::Running, view.own.as_ref(), &view.outside);
         vote.is_lost
-    });
-    assert_eq!(rounds, [false, true, false, false, true, true, true]);
+    };
+    assert!(!is_lost(0, 1));
+    let returns = [100, 200, 300, 400, 500]
+        .map(|at| [is_lost(at - 1, 1), is_lost(at, 2), is_lost(at + 29, 2), is_lost(at + 30, 2)]);
+    assert_eq!(returns[..4], [[true, false, false, true]; 4]);
+    assert_eq!(returns[4], [true; 4]);
 }

@@ -13,9 +13,7 @@ const STUCK_MS: u64 = 180_000;
 
 /// Whether this server's report shows a healthy voter with its API server, and no fault of its Node.
 pub(super) fn works(name: &NodeName, latest: &LastReport) -> bool {
-    let report = &latest.report;
-    report.own.as_ref().is_some_and(|own| own.healthy && own.ready && !own.learner)
-        && !report.nodes.iter().any(|node| node.name == *name && !node.ready)
+    latest.is_serving_voter() && !latest.report.nodes.iter().any(|node| node.name == *name && !node.ready)
 }
 
 pub fn is_broken(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bool {
@@ -33,6 +31,14 @@ pub fn is_broken(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bo
 /// Whether this server has failed only a moment ago. systemd may be restarting its k3s.
 pub(super) fn has_just_failed(view: &ClusterView<'_>, node: &NodeName) -> bool {
     view.timers.worked_at.contains_key(node) && failing_ms(view, node) <= BROKEN_AFTER_MS
+}
+
+/// Whether its etcd and API server worked a moment ago. A kubelet that has failed for longer says nothing about its vote.
+pub(super) fn has_just_served(view: &ClusterView<'_>, server: &NodeName) -> bool {
+    view.timers
+        .served_at
+        .get(server)
+        .is_some_and(|at_ms| view.now_ms.saturating_sub(*at_ms) <= BROKEN_AFTER_MS)
 }
 
 pub(super) fn keeps_failing(view: &ClusterView<'_>, server: &NodeName) -> bool {
@@ -72,7 +78,7 @@ pub(super) fn has_no_vote(view: &ClusterView<'_>, server: &DeclaredServer) -> bo
 
 /// Its agent runs, but its etcd has not for a minute.
 pub fn stays_down(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
-    has_no_vote(view, server) && is_overdue(view, &server.name)
+    has_no_vote(view, server) && is_overdue(view, &server.name) && !has_just_served(view, &server.name)
 }
 
 /// The server is silent, and healthy servers find its ports closed. Without such witnesses, it may only be cut off.

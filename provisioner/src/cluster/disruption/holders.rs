@@ -63,6 +63,9 @@ pub fn note_server_report(timers: &mut PermitTimers, server: &NodeName, latest: 
     if works(server, latest) {
         timers.worked_at.insert(server.clone(), latest.at_ms);
     }
+    if latest.is_serving_voter() {
+        timers.served_at.insert(server.clone(), latest.at_ms);
+    }
 }
 
 /// The operator's own command cuts the power.

@@ -17,7 +17,7 @@ use super::reasons::{Obstacle, Wait};
 use super::record::{Change, Cluster, Record};
 use health::{has_no_vote, is_off, is_overdue};
 use holders::{Permit, permits};
-use muster_protocol::etcd::ClusterIdentity;
+use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::ids::NodeName;
 use muster_protocol::quorum::stop::Clearance;
 
@@ -47,7 +47,11 @@ pub fn may_begin(
             && (record.cluster == Cluster::None && !would_wait
                 || has_no_vote(view, server)
                 || is_stuck(view, node));
-        return if is_harmless { Ok(()) } else { Err(Obstacle::NoCluster(node.clone())) };
+        return if is_harmless {
+            Ok(may_stop(record, view, node, kind)?)
+        } else {
+            Err(Obstacle::NoCluster(node.clone()))
+        };
     };
     let holders = other_holders(record, view, node);
     if let Some(lock) = record.change.as_ref().filter(|lock| lock.node != *node) {
@@ -99,18 +103,28 @@ pub fn may_stop(
     node: &NodeName,
     kind: Disruption,
 ) -> Result<(), Wait> {
-    let (Cluster::Up { identity }, Some(server)) = (&record.cluster, view.server(node.as_str())) else {
-        return Ok(());
-    };
+    let Some(server) = view.server(node.as_str()) else { return Ok(()) };
+    let Some(identity) = find_cluster(record, view, server) else { return Ok(()) };
     if find_exception(record, view, server, kind).is_some() {
         return Ok(());
     }
-    let others = others(view, *identity, server)?;
+    let others = others(view, identity, server)?;
     // One that is joining may be listed at any moment.
     match others.lists(server) {
         None if !is_joining(record, view, node) => Ok(()),
         None | Some(_) => check_quorum(record, view, server, kind, others),
     }
+}
+
+/// The cluster that may need this server's vote. A store from a backup may not know yet that there is one.
+fn find_cluster(record: &Record, view: &ClusterView<'_>, server: &DeclaredServer) -> Option<ClusterIdentity> {
+    if let Cluster::Up { identity } = record.cluster {
+        return Some(identity);
+    }
+    let GateRecord::Member { identity, .. } = view.reports.get(&server.name)?.report.record else {
+        return None;
+    };
+    (view.newest.generation > 0 && !is_only_member(view, server)).then_some(identity)
 }
 
 /// Whether a worker that is reinstalled as a server could then join.
@@ -254,6 +268,7 @@ fn find_exception(
             || !takes_lock
                 && has_no_vote(view, server)
                 && (health::keeps_failing(view, &server.name)
+                    && !health::has_just_served(view, &server.name)
                     || record.change_of(&server.name).is_some_and(Change::is_trial))
                 && (!is_joining(record, view, &server.name) || is_stuck(view, &server.name));
         is_lost.then_some(Clearance::LostAnyway)

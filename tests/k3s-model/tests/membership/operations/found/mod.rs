@@ -2,6 +2,10 @@
 
 mod changes;
 mod cluster_restores;
+mod dead_ends;
+mod later_installs;
+mod old_copies;
+mod quorum;
 mod restores;
 mod settings;
 

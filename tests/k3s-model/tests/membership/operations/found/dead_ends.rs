@@ -1,0 +1,3 @@
+//! States from which no hint has led back to a ready cluster.
+
+use super::*;

@@ -1,0 +1,82 @@
+//! Stops that have cost etcd its quorum.
+
+use super::*;
+
+#[test]
+#[ignore = "slow"]
+fn a_server_waits_for_an_election_when_a_peer_returns_a_second_time() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(NewGateway),
+            AwaitProgress(12),
+            Ask(FollowHints),
+            AwaitProgress(4),
+            Suffer(CutFromPeers(2)),
+            AwaitProgress(9),
+            Suffer(PowerOff(0)),
+            AwaitProgress(4),
+            Wait(7),
+            Suffer(MovePorts),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_hung_kubelet_does_not_make_a_restarting_server_lost() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(PowerOff(0)),
+            Ask(AddFatal(Harm::CrashesKernel)),
+            Wait(5),
+            Wait(13),
+            Suffer(RewindVm { at: 1, hangs: true }),
+            Wait(29),
+            AwaitProgress(2),
+            Suffer(KillK3s(1)),
+            Wait(19),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_backup_from_before_the_cluster_stops_one_server_at_a_time() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(AddFatal(Harm::CrashesKernel)),
+            AwaitProgress(6),
+            Ask(SaveBackup),
+            Wait(193),
+            Ask(Node(NodeAction::CutPower, 0)),
+            Wait(6),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_store_from_the_middle_of_a_restore_stops_no_needed_voter() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(AddArgument),
+            Wait(89),
+            Ask(RestoreCluster),
+            Wait(7),
+            Ask(SaveBackup),
+            Ask(RestoreCluster),
+            Suffer(EndAll),
+            AwaitProgress(7),
+            AwaitProgress(4),
+            Ask(PutStoreBack),
+            Wait(6),
+            Suffer(Blackout { switch_s: 600, has_links: true }),
+            Ask(FollowHints),
+        ],
+    );
+}
