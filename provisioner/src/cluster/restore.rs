@@ -143,7 +143,9 @@ pub(super) fn catch_up(next: &mut Record, view: &ClusterView<'_>, decision: &mut
     if let Some(&(node, identity)) = restored.first()
         && restored.iter().all(|(_, other)| *other == identity)
     {
-        decision.events.push(format!("{node} has restored the cluster since the provisioner's backup"));
+        decision
+            .events
+            .push(format!("the restore has ended: {node} runs a cluster that is newer than its order"));
         next.is_back(node);
         (next.cluster, next.change) = (Cluster::Up { identity }, None);
         return true;
@@ -167,10 +169,10 @@ fn find_restored_cluster(
 ) -> Option<ClusterIdentity> {
     let (fence, latest) = (record.restore.as_ref()?.fence, view.fresh(first)?);
     let identity = latest.report.own.as_ref().filter(|own| own.healthy && own.ready)?.identity?;
-    let is_new = latest.seen_fence > fence
-        && latest.report.data.wal
-        && !record.former_etcd_ids.as_ref()?.contains(&identity.cluster_id);
-    is_new.then_some(identity)
+    let is_new = !record.former_etcd_ids.as_ref()?.contains(&identity.cluster_id);
+    // An old copy of the store has ordered the restore with a fence that this server had passed already.
+    let ignores_restore = latest.seen_fence.generation == fence.generation;
+    (latest.seen_fence > fence && latest.report.data.wal && (is_new || ignores_restore)).then_some(identity)
 }
 
 /// The snapshot has the Nodes of the lost servers, with passwords that a new machine does not know. They are deleted before

@@ -132,6 +132,7 @@ impl Core {
     }
 
     pub fn claim(&mut self, now: Now, from: &Requester, claim: &Claim) -> Result<ClaimAnswer, CoreError> {
+        self.alarms.note_answer(from.fingerprint());
         if self.teardown_phase()?.is_some() {
             return Ok(ClaimAnswer::Refused { reason: IN_TEARDOWN.into() });
         }
@@ -186,6 +187,7 @@ impl Core {
         request: &SyncRequest,
     ) -> Result<SyncReply, CoreError> {
         self.watch_for_clone(now, from, &request.status)?;
+        self.check_first_report(now, from, &request.seen)?;
         if self.teardown_phase()?.is_some() {
             return Ok(self.sync_in_teardown(now, from, request)?);
         }

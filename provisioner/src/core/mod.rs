@@ -26,6 +26,8 @@ mod identity;
 mod later_installs;
 /// Replaces, removes, drains and restarts nodes.
 pub mod node_action;
+/// Recognises an old copy of the store by a node's first report.
+mod old_copy;
 /// The other requests of operators.
 pub mod operator;
 /// Adds and removes operators.
@@ -115,6 +117,7 @@ impl Core {
         let mut cluster = Controller::new(view.decoded("membership")?.unwrap_or_default(), commands);
         cluster.set_trials(&list_trials(&view)?);
         Ok(Self {
+            alarms: Alarms::load(&cx, &view)?,
             notifier: Notifier::load(&view, cx.state_dir().webhook())?,
             cx,
             cluster,
@@ -122,7 +125,7 @@ impl Core {
             window: Window::admission(),
             discovery: Discovery::load(&view)?,
             observed: Observed::load(&view)?,
-            alarms: Alarms::default(),
+
             backups: Backups::default(),
             snapshots: SnapshotWatch::default(),
             workloads: Dispatcher::default(),

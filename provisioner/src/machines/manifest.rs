@@ -170,6 +170,12 @@ pub fn draft_manifest(
     }))
 }
 
+/// Gives this node's manifest and the roster new numbers when they are next sent.
+pub fn renumber_statements(tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
+    tx.delete(CURRENT, &manifest_key(name))?;
+    tx.delete(CURRENT, "roster")
+}
+
 fn manifest_key(name: &NodeName) -> String {
     format!("manifest/{name}")
 }

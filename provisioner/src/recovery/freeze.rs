@@ -5,13 +5,14 @@
 
 use super::renumber::withdraw_unbegun_orders;
 use crate::context::{Context, Now, OperatorId};
-use crate::store::rows::{COUNTERS, CURRENT, FROZEN, FrozenRow};
-use crate::store::{Read, StoreError, Tx, events, highest};
+use crate::store::rows::{COUNTERS, CURRENT, FROZEN, FrozenRow, KEYS};
+use crate::store::{Read, StoreError, Tx, events, generation, highest};
 use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::hello::HighestSeen;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Number};
-use std::collections::BTreeMap;
+use muster_protocol::keys::Fingerprint;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 /// Nothing else brings back what the old copy does not know.
@@ -36,9 +37,42 @@ pub struct Alarms {
     /// Nodes that said that this store is an old copy, and were not believed, with the numbers that they have seen.
     warned: BTreeMap<NodeName, Number>,
     second: Option<(u64, IpAddr)>,
+    /// The store's highest number when this process started.
+    number_at_start: Number,
+    /// The keys that were admitted then, and have got no number from this process.
+    unanswered: BTreeSet<Fingerprint>,
 }
 
 impl Alarms {
+    pub fn load(cx: &Context, view: &impl Read) -> Result<Self, StoreError> {
+        let unanswered = view.all(KEYS, "")?.into_iter().map(|(_, row)| row.key.fingerprint()).collect();
+        Ok(Self { number_at_start: highest(view, cx.online.number)?, unanswered, ..Self::default() })
+    }
+
+    /// Call this before this key gets a manifest, roster, grant or command.
+    pub fn note_answer(&mut self, key: Fingerprint) {
+        self.unanswered.remove(&key);
+    }
+
+    /// A number that this node cannot have from this store, even if the store's counter has passed it since the start.
+    pub fn find_foreign_number(&self, key: Fingerprint, seen: &HighestSeen) -> Option<Number> {
+        let heard = seen.manifest.max(seen.fence).max(seen.roster);
+        (heard > self.number_at_start && self.unanswered.contains(&key)).then_some(heard)
+    }
+
+    /// Call this when a server has reported such a number.
+    pub fn freeze_for_foreign_number(
+        &self,
+        tx: &mut Tx,
+        now: Now,
+        name: &NodeName,
+        heard: Number,
+    ) -> Result<(), StoreError> {
+        let is_known = tx.get(FROZEN, "frozen")?.is_some_and(|it| !it.thawed || it.from == name.as_str());
+        let is_thawed = generation(tx)? > self.number_at_start.generation;
+        if is_known || is_thawed { Ok(()) } else { freeze(tx, now, name, heard, self.number_at_start) }
+    }
+
     /// A live provisioner of this cluster proved itself from there.
     pub fn second_provisioner(&mut self, now: Now, from: IpAddr) {
         if self.second.is_none_or(|(at, _)| now.mono_ms.saturating_sub(at) > SECOND_MS) {
@@ -92,10 +126,10 @@ impl Alarms {
         }
         let known = tx.get(FROZEN, "frozen")?;
         let thawed = known.as_ref().is_some_and(|known| known.thawed && known.from == name.as_str());
-        let says = format!("{name} claims to have seen number {heard}, but the store only reached {own}");
+
         if !server || thawed {
             if self.warned.insert(name.clone(), heard).is_none() {
-                let what = format!("{says}: is it an old copy? ({NEWEST})");
+                let what = format!("{}: is it an old copy? ({NEWEST})", describe_claim(name, heard, own));
                 events::note(tx, now.unix_ms, events::CLUSTER, what, None)?;
             }
             return Ok(());
@@ -103,14 +137,27 @@ impl Alarms {
         if known.is_some_and(|known| !known.thawed) {
             return Ok(());
         }
-        events::note(tx, now.unix_ms, events::CLUSTER, format!("{says}: frozen"), None)?;
-        let frozen = FrozenRow { at_unix_ms: now.unix_ms, heard, own, from: name.to_string(), thawed: false };
-        tx.put(FROZEN, "frozen", &frozen)
+        freeze(tx, now, name, heard, own)
     }
 }
 
-/// Skips the numbers that a worker has seen and this store lacks, because it would ignore a manifest with one of them. Call
-/// this only after every server has reported, since it hides an old copy from them.
+fn describe_claim(name: &NodeName, heard: Number, own: Number) -> String {
+    format!("{name} claims to have seen number {heard}, but the store only reached {own}")
+}
+
+fn freeze(tx: &mut Tx, now: Now, name: &NodeName, heard: Number, own: Number) -> Result<(), StoreError> {
+    events::note(
+        tx,
+        now.unix_ms,
+        events::CLUSTER,
+        format!("{}: frozen", describe_claim(name, heard, own)),
+        None,
+    )?;
+    let frozen = FrozenRow { at_unix_ms: now.unix_ms, heard, own, from: name.to_string(), thawed: false };
+    tx.put(FROZEN, "frozen", &frozen)
+}
+
+/// Skips the numbers that a worker has seen and this store lacks, because it would ignore a manifest with one of them.
 pub fn skip_used_numbers(cx: &Context, tx: &mut Tx, heard: Number) -> Result<(), StoreError> {
     let own = highest(tx, cx.online.number)?;
     if own < heard && heard <= (Number { n: own.n.saturating_add(MAX_SKIPPED), ..own }) {
