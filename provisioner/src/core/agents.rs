@@ -82,6 +82,8 @@ impl Core {
                 let server = matches!(who, Admission::Admitted(_)) && is_server(&cx.config, step.tx, name)?;
                 let numbers = (&hello.seen, marker.map(|marker| marker.order));
                 step.alarms.compare_numbers(cx, step.tx, now, name, server, numbers)?;
+            } else {
+                step.observed.forget_name(requester.fingerprint());
             }
             if let Some(answer) = step.answer_retired(requester, hello, &who)? {
                 return Ok(answer);
@@ -201,6 +203,7 @@ impl Core {
             let commands = Vec::from_iter(self.reboot_for_erase(now, from, request)?.or(retire));
             return Ok(SyncReply { next_ms: WAIT_MS, commands, ..SyncReply::default() });
         };
+        self.hold_role_of_member(now, &name, request)?;
         self.backups.note_copy(&name, request.backup);
         self.observed.rosters.insert(from.fingerprint(), request.seen.roster);
         let server = self.write(now, |step| admitted_sync(step, from, request, &name))?;

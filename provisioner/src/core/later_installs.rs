@@ -5,13 +5,14 @@
 use super::Core;
 use super::transaction::Transaction;
 use crate::cluster::controller::Event;
+use crate::cluster::evidence::FRESH_MS;
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::Change;
 use crate::cluster::record::Cluster;
 use crate::cluster::versions::{gap, may_follow, wanted};
 use crate::config::checked::MachineConfig;
-use crate::config::identity::IdentityChange;
+use crate::config::identity::{IdentityChange, NodeIdentity};
 use crate::context::{Now, Requester};
 use crate::machines::identity::{note_former_install, rename_rows};
 use crate::machines::images::files;
@@ -77,12 +78,16 @@ impl Core {
             && record.awaits(&name).is_none();
         let identity =
             LaterIdentity { name: own_name.clone(), role, address: status.address.filter(|_| is_fixed) };
-        later.identities.remove(&name);
+        let was_later = later.identities.remove(&name).is_some();
         later.keys.retain(|_, key| *key != status.key);
+        let is_restored = generation(&view)? > 0;
         let is_restored_later = || {
             request.server.as_ref().is_some_and(|server| match server.record {
                 GateRecord::Member { identity, .. } => {
-                    record.cluster != Cluster::Up { identity } && !record.lost.contains(&name)
+                    // `muster cluster recovered` makes its cluster the known one, and leaves its address as it is.
+                    let is_member = was_later || server.own.as_ref().is_some_and(|own| own.healthy);
+                    let has_moved = is_member && is_restored && *own_name == name && role == machine.role;
+                    (has_moved || record.cluster != Cluster::Up { identity }) && !record.lost.contains(&name)
                 }
                 GateRecord::Initialising { .. } => true,
                 GateRecord::Fresh | GateRecord::Joining { .. } => false,
@@ -105,6 +110,45 @@ impl Core {
             Some(_) | None => later.identities.insert(name, identity),
         };
         Ok(())
+    }
+
+    /// Makes a declared worker a server again until its reinstall, if another server lists it as a member of etcd. A store
+    /// that lacked its install has accepted the new role at once.
+    pub(super) fn hold_role_of_member(
+        &mut self,
+        now: Now,
+        name: &NodeName,
+        request: &SyncRequest,
+    ) -> Result<(), StoreError> {
+        let config = &self.cx.config;
+        let is_demoted =
+            |it: &&MachineConfig| it.role == Role::Worker && request.status.role == Some(Role::Server);
+        let Some(machine) = config.machine(name).filter(is_demoted) else { return Ok(()) };
+        let servers =
+            self.cluster.recent_reports(now.mono_ms, FRESH_MS).filter_map(|it| it.report.own.as_ref());
+        let is_member = servers
+            .flat_map(|own| own.members.iter().flatten())
+            .any(|it| it.node() == Some(name.as_str()) && it.peer.is_some() && it.peer == machine.ip());
+        if !is_member
+            || config.held_identity(name).is_some()
+            || self.cluster.record().change_of(name).is_some()
+            || self.observed.later_installs.identities.contains_key(name)
+        {
+            return Ok(());
+        }
+        let change = IdentityChange {
+            from: NodeIdentity { role: Role::Server, ..machine.identity() },
+            to: machine.identity(),
+        };
+        let mut new = config.clone().hold_identities(vec![change]);
+        new.held_identities.extend_from_slice(&config.held_identities);
+        self.write(now, |step| {
+            step.tx.put(HELD_IDENTITIES, HELD_IDENTITIES_KEY, &new.held_identities)?;
+            update(step.tx, name, |row| row.former_install = None)?;
+            *step.new_config = Some(new);
+            let what = "it is a member of etcd, so it stays a server until its reinstall";
+            events::note(step.tx, now.unix_ms, name.as_str(), what, None)
+        })
     }
 
     /// Call this before a hello of the boot image is answered.
@@ -164,11 +208,14 @@ impl Transaction<'_> {
     /// Ends a reinstall if the machine's first word shows an install that the store lacks. That may have another name or
     /// role than the node which has left the cluster, and the operator has confirmed the erase without knowing that.
     fn end_uninformed_reinstall(&mut self, name: &NodeName, install: Number) -> Result<(), StoreError> {
+        // The operator has then chosen this very machine for the reinstall.
+        let is_just_admitted = machine_row(self.tx, name)?
+            .admitted
+            .is_some_and(|key| self.now.unix_ms.saturating_sub(key.at_unix_ms) < self.now.mono_ms);
         let change = self.cluster.record().change_of(name);
         if change.is_some_and(|it| matches!(it.work, Work::Replace { .. }) && install < it.fence)
             && self.observed.live(name).is_none()
-            // The operator has just admitted this key for the reinstall.
-            && !self.observed.later_installs.keys.contains_key(name)
+            && !is_just_admitted
             && is_later_install(self.tx, name, install)?
         {
             let what = "it was installed after the backup, so its reinstall has ended; repeat the command if you still want it";

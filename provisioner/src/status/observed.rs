@@ -124,6 +124,10 @@ impl Observed {
         self.named.insert(key, name.clone());
     }
 
+    pub fn forget_name(&mut self, key: Fingerprint) {
+        self.named.remove(&key);
+    }
+
     /// Keeps the hardware of a machine that asks for this name. `row` limits how many there are.
     pub fn note_claimant(&mut self, now: Now, name: &NodeName, row: &MachineRow, found: DiscoveredMachine) {
         let claimants = self.claimants.entry(name.clone()).or_default();
