@@ -49,6 +49,11 @@ pub fn decide(record: &Record, view: &ClusterView<'_>, numbers: &mut Numbers) ->
     if let (Cluster::Up { .. }, Some(restore)) = (&next.cluster, &mut next.restore) {
         restore.order = None;
     }
+    for server in view.declared {
+        if let Some(why) = join::find_old_member(&next, view, server) {
+            decision.wait(&server.name, why);
+        }
+    }
     ask_to_confirm_recovery(record, view, &mut decision);
     keep_stopped(record, view, &mut decision);
     let stopped = view.declared.iter().filter_map(|server| Some((&server.name, view.fresh(&server.name)?)));

@@ -133,6 +133,8 @@ reasons! {
             => "muster node reinstall {node}";
         Snapshot => "taking a snapshot before etcd's members change";
         OldMemberListed(node: NodeName, _id: u64) => "etcd still lists an old member of {node}" => "muster node reinstall {node}";
+        JoinStalls(node: NodeName) => "its join has made no progress for ten minutes"
+            => "muster node logs {node} --unit k3s may say why; muster node reinstall {node} starts over";
         DiskHasSqlite => "its disk holds a SQLite cluster: back it up and remove server/db manually";
         DiskHasForeignData => "its disk holds k3s data that muster did not create";
         DiskHasNewerFence => "its disk is newer than the provisioner's store";
@@ -304,7 +306,8 @@ reasons! {
             => "muster cluster init --abandon {node}, if its disk is lost";
         NotTheFirst(node: NodeName) => "`{node}` is not the machine that is creating the cluster";
         MayHoldData(node: NodeName)
-            => "`{node}` has not confirmed that it holds no data; an init can be abandoned only after all other servers have";
+            => "`{node}` has not confirmed that it holds no data; an init can be abandoned only after all other servers have"
+            => "start it if it is off; if it has begun to join the lost cluster, muster cluster restore --recovery-key FILE";
         NotLocked => "the lock is not held";
         MayBeAlive(signs: String, wait_s: u64) => "the cluster may still be alive: {signs}"
             => "if the servers are only restarting, wait for them; if their data is lost, leave them off and try again in {wait_s} s";

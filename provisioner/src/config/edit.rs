@@ -197,10 +197,15 @@ pub fn set_hardware(text: &str, name: &NodeName, edits: &HardwareEdits) -> Resul
 }
 
 /// Gives a machine's entry the hardware that it has in the text `earlier`.
-pub fn restore_hardware(text: &str, earlier: &str, name: &NodeName) -> Result<String, EditError> {
+pub fn restore_hardware(
+    text: &str,
+    name: &NodeName,
+    earlier: &str,
+    earlier_name: &NodeName,
+) -> Result<String, EditError> {
     let undeclared = || EditError::NotDeclared(name.clone());
     let document = parse(earlier)?;
-    let entry = find_machine(&document, name).ok_or_else(undeclared)?;
+    let entry = find_machine(&document, earlier_name).ok_or_else(undeclared)?;
     ["mac", "serial", "disk"].into_iter().try_fold(text.to_owned(), |text, key| {
         let current = parse(&text)?;
         let table = find_machine(&current, name).and_then(Item::as_table_like).ok_or_else(undeclared)?;

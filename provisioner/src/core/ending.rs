@@ -49,7 +49,10 @@ impl Transaction<'_> {
             events::note(self.tx, at_unix_ms, node.as_str(), "its previous key is admitted again", None)?;
         }
         let entry = applied.held_identity(node).map_or(node, |held| &held.to.name);
-        let text = restore_hardware(&applied.text, &former.config, entry).ok();
+        // The entry may have got its new name only during the reinstall.
+        let text = [entry, node]
+            .into_iter()
+            .find_map(|earlier| restore_hardware(&applied.text, entry, &former.config, earlier).ok());
         let Some(restored) = text.and_then(|text| config::parse("cluster.toml", &text).ok()) else {
             let what =
                 "`mac`, `serial` and `disk` keep their new values, because its entry has changed since";

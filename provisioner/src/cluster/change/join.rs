@@ -2,21 +2,22 @@
 
 use super::{Next, Step};
 use crate::cluster::decision::{Decision, Numbers};
-use crate::cluster::disruption::is_stuck;
-use crate::cluster::disruption::may_begin;
+use crate::cluster::disruption::{is_stuck, may_begin, measure_phase_ms};
 use crate::cluster::evidence::{
     Agreed, ClusterView, DeclaredServer, LastReport, SILENT_MS, agreed, clocks, is_same, others,
 };
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{JoinPhase, Work};
 use crate::cluster::reasons::Wait;
-use crate::cluster::record::{Change, Record};
+use crate::cluster::record::{Change, Cluster, Record};
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
 use muster_protocol::grant::{Action, Start};
 use muster_protocol::ids::{NodeName, Number};
 
 /// A change needs a snapshot that is at most this old.
 const SNAPSHOT_LIMIT_S: u64 = 3600;
+/// Even on a slow machine, and with a repair of its settings, one phase of a join is over after this time.
+const STALLED_MS: u64 = 600_000;
 
 /// Gives the free lock to the first declared server that asks to join, if nothing is in the way.
 pub fn begin(
@@ -76,6 +77,21 @@ fn unfinished(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
         })
 }
 
+/// The member of an earlier disk with this blank server's name. No other change can end while that one is missing.
+pub fn find_old_member(record: &Record, view: &ClusterView<'_>, server: &DeclaredServer) -> Option<Wait> {
+    let Cluster::Up { identity } = record.cluster else { return None };
+    let latest = view.fresh(&server.name)?;
+    if !latest.wants_grant
+        || latest.report.record != GateRecord::Fresh
+        || record.change_of(&server.name).is_some()
+    {
+        return None;
+    }
+    let others = others(view, identity, server).ok()?;
+    let member = others.lists(server).filter(|member| !member.learner)?;
+    Some(Wait::OldMemberListed(server.name.clone(), member.id))
+}
+
 pub enum JoinBlocked {
     Because(Wait),
     NeedsSnapshot(NodeName),
@@ -92,13 +108,7 @@ pub fn may_lock(
     if let Some(why) = wait_for_third(record, identity, view, joiner) {
         return Err(JoinBlocked::Because(why));
     }
-    // Another machine has had its name. The voters cannot agree while that one's member is missing.
-    if view.fresh(&joiner.name).is_some_and(|latest| latest.report.record == GateRecord::Fresh)
-        && let Ok(others) = others(view, identity, joiner)
-        && let Some(member) = others.lists(joiner).filter(|member| !member.learner)
-    {
-        return Err(JoinBlocked::Because(Wait::OldMemberListed(joiner.name.clone(), member.id)));
-    }
+
     may_begin(record, view, &joiner.name, Disruption::Join)
         .map_err(|why| JoinBlocked::Because(why.into()))?;
     let agreed = agreed(view, identity, None).map_err(JoinBlocked::Because)?;
@@ -200,6 +210,9 @@ pub fn next(
             let voters = seen.voters.iter().filter(|voter| voter.name != joiner.name);
             let voters = voters.map(|voter| (voter.name.clone(), voter.address)).collect();
             Next::Grant(Start::Join { identity, voters })
+        }
+        Ok(_) if measure_phase_ms(view, &joiner.name) > STALLED_MS => {
+            Next::Wait(Wait::JoinStalls(joiner.name.clone()))
         }
         Ok(_) => Next::Continue,
     };

@@ -4,6 +4,7 @@ use super::{Controller, Moment};
 use crate::cluster::disruption::holders::{self, Permit};
 use crate::cluster::disruption::{is_broken, is_stuck, may_begin, may_stop};
 use crate::cluster::permit::{Disruption, TrialTimer};
+use crate::cluster::phases::LeavePhase;
 use crate::cluster::reasons::{Obstacle, Wait};
 use crate::store::rows::SettingsTrialRow;
 use muster_protocol::etcd::GateRecord;
@@ -31,6 +32,14 @@ impl Controller {
             is_broken(&self.record, view, node)
                 && (!is_new || is_stuck(view, node) && !self.waits_for_install(node))
         })
+    }
+
+    /// Whether a broken server is stuck before the removal of its member. The quorum for that may need its own vote.
+    pub fn needs_repair_to_leave(&self, moment: &Moment<'_>, node: &NodeName) -> bool {
+        let phase = self.record.change_of(node).and_then(|change| change.work.leaves());
+        phase.is_some_and(|phase| phase <= LeavePhase::Member)
+            && self.servers.get(node).is_some_and(|latest| !latest.held)
+            && self.with_view(moment, |view| is_stuck(view, node) && is_broken(&self.record, view, node))
     }
 
     /// Whether the node reports from an install that its current change has made.

@@ -51,7 +51,12 @@ pub(super) fn is_overdue(view: &ClusterView<'_>, server: &NodeName) -> bool {
 
 /// Whether this node's change makes no progress.
 pub fn is_stuck(view: &ClusterView<'_>, node: &NodeName) -> bool {
-    view.timers.phases.get(node).is_some_and(|(_, since_ms)| view.now_ms.saturating_sub(*since_ms) > STUCK_MS)
+    measure_phase_ms(view, node) > STUCK_MS
+}
+
+/// How long this node's change has been in its phase.
+pub fn measure_phase_ms(view: &ClusterView<'_>, node: &NodeName) -> u64 {
+    view.timers.phases.get(node).map_or(0, |(_, since_ms)| view.now_ms.saturating_sub(*since_ms))
 }
 
 fn failing_ms(view: &ClusterView<'_>, server: &NodeName) -> u64 {

@@ -8,7 +8,7 @@ mod health;
 /// Who holds a permit, and what ends it.
 pub mod holders;
 
-pub use health::{is_broken, is_stuck, stays_down};
+pub use health::{is_broken, is_stuck, measure_phase_ms, stays_down};
 
 use super::evidence::{ClusterView, DeclaredServer, Others, agreed, others};
 use super::permit::{Disruption, Effect, Purpose, Traits};

@@ -257,7 +257,9 @@ impl<'a> SettingsRollout<'a> {
             };
             let status = (self.recent_status)(name);
             // A node whose k3s was stopped for good can try nothing.
-            let is_stopped = is_leaving && !self.cluster.is_reinstalled(name);
+            let is_stopped = is_leaving
+                && !self.cluster.is_reinstalled(name)
+                && !self.cluster.needs_repair_to_leave(&moment, name);
             nodes.push(RolloutNode {
                 name,
                 role: machine.role,

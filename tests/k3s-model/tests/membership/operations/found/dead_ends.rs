@@ -1,3 +1,72 @@
 //! States from which no hint has led back to a ready cluster.
 
 use super::*;
+
+#[test]
+#[ignore = "slow"]
+fn a_cancel_restores_the_hardware_of_an_entry_that_was_renamed_meanwhile() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Suffer(PowerOff(0)),
+            Wait(15),
+            Ask(NewPc(0)),
+            Suffer(DeadMachine(4)),
+            Ask(Rename(0)),
+            Ask(Node(Cancel, 4)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_whose_removal_needs_its_own_vote_is_repaired() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Suffer(EndAll),
+            Wait(34),
+            Ask(Upgrade),
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(39),
+            Suffer(DeadDisk(2)),
+            Ask(Node(NodeAction::Remove, 0)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_old_member_gets_its_hint_while_another_server_has_the_lock() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(PowerOff(0)),
+            Wait(26),
+            Ask(NewPc(0)),
+            Wait(40),
+            Ask(RestoreProvisioner),
+            Suffer(EndAll),
+            AwaitProgress(9),
+            Suffer(PowerOff(3)),
+            Ask(UpgradeWithOption),
+            AwaitProgress(9),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_learner_of_a_lost_first_server_leads_to_a_restore() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(28),
+            Ask(AddFatal(Harm::CrashesKernel)),
+            Ask(SaveBackup),
+            Wait(71),
+            Ask(RestoreProvisioner),
+            Suffer(DeadMachine(0)),
+        ],
+    );
+}
