@@ -310,7 +310,10 @@ pub(super) fn save_config(
     registries::forget_old(step.tx, new)?;
     pinned::pin_all(step.tx, &step.cx.config)?;
     hold_current(step.tx, &step.cx.config, new, step.cluster.record())?;
-    note_upgrade_options(step.tx, &step.cx.config, new)?;
+    note_upgrade_options(step.tx, &step.cx.config, new, |name| {
+        let k3s = step.observed.status(name).and_then(|status| status.evidence.k3s.as_ref());
+        k3s.is_some_and(|k3s| k3s.unit == "activating")
+    })?;
     for name in dropped {
         keys::forget(step.tx, name)?;
         // Its last report must not count if the name is declared again.

@@ -2,14 +2,23 @@
 //!
 //! The order of a rollout cannot ensure that. A broken node gets settings out of turn, and a new cluster gets them at once.
 
+use super::pinned;
 use crate::cluster::versions::may_follow;
 use crate::config::checked::Config;
 use crate::store::rows::{UPGRADE_OPTIONS, UPGRADE_OPTIONS_KEY, UpgradeOption};
 use crate::store::{Read, StoreError, Tx};
+use muster_protocol::ids::NodeName;
+use muster_protocol::k3s::options::argument_name;
+use muster_protocol::k3s::plain;
 use muster_protocol::staged::StagedSettings;
 
-/// Call this before `new` replaces the configuration.
-pub fn note_upgrade_options(tx: &mut Tx, old: &Config, new: &Config) -> Result<(), StoreError> {
+/// Call this before `new` replaces the configuration. `fails_to_start` says that of a node's k3s.
+pub fn note_upgrade_options(
+    tx: &mut Tx,
+    old: &Config,
+    new: &Config,
+    fails_to_start: impl Fn(&NodeName) -> bool,
+) -> Result<(), StoreError> {
     let declares = |config: &Config, it: &UpgradeOption| {
         config.k3s.extra.iter().any(|(key, values)| *key == it.key && values.contains(&it.value))
     };
@@ -27,7 +36,38 @@ pub fn note_upgrade_options(tx: &mut Tx, old: &Config, new: &Config) -> Result<(
         };
         options.extend(values.iter().map(option).filter(|it| !declares(old, it)));
     }
+    let mut outdated = pinned::installed(tx, old)?;
+    outdated.retain(|_, has| is_older(&has.k3s, &new.k3s.version));
+    // A new option may be what such a k3s needs, and the upgrade waits for its repair.
+    if old.k3s.version == new.k3s.version && !outdated.is_empty() && !outdated.keys().any(fails_to_start) {
+        options.extend(list_new_flags(old, new, &saved));
+    }
     if options == saved { Ok(()) } else { tx.put(UPGRADE_OPTIONS, UPGRADE_OPTIONS_KEY, &options) }
+}
+
+/// The options and arguments that an edit adds during an upgrade, except new values for those that the old k3s has.
+fn list_new_flags(old: &Config, new: &Config, withheld: &[UpgradeOption]) -> Vec<UpgradeOption> {
+    let mut found = Vec::new();
+    for (key, values) in &new.k3s.extra {
+        let before = old.k3s.extra.iter().filter(|(known, _)| known == key).flat_map(|(_, values)| values);
+        let is_withheld = |value: &String| {
+            withheld.iter().any(|it| it.key == *key && it.value == *value && it.replaces.is_empty())
+        };
+        for value in values {
+            let is_same_flag = |other: &String| {
+                !plain(key).ends_with("-arg") || argument_name(other) == argument_name(value)
+            };
+            if !before.clone().any(|it| it == value || is_same_flag(it) && !is_withheld(it)) {
+                found.push(UpgradeOption {
+                    k3s: new.k3s.version.clone(),
+                    key: key.clone(),
+                    value: value.clone(),
+                    replaces: Vec::new(),
+                });
+            }
+        }
+    }
+    found
 }
 
 /// Undoes those edits in the settings of a node with this version. They apply if the owner has gone back to an older k3s,

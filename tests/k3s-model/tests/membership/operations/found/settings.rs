@@ -700,3 +700,35 @@ fn a_network_file_is_not_tried_again_during_an_election() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_broken_node_gets_no_option_that_was_added_during_its_upgrade() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(Rename(0)),
+            Ask(UpgradeWithOption),
+            Ask(RestoreProvisioner),
+            Ask(Upgrade),
+            Suffer(HangKubelet(2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_open_trial_gets_no_option_that_was_added_during_an_upgrade() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(UpgradeWithOption),
+            Ask(Node(Cancel, 0)),
+            Ask(Edit { key: "node/sysctls", place: 0, removes: false }),
+            Ask(Grow),
+            AwaitProgress(11),
+            Ask(RestoreProvisioner),
+            Ask(UpgradeWithOption),
+        ],
+    );
+}
