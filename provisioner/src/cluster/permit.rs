@@ -160,6 +160,8 @@ pub struct PermitTimers {
     pub(super) phases: BTreeMap<NodeName, (Phase, u64)>,
     /// The nodes that have a trial of settings in the store.
     pub(super) trials: BTreeMap<NodeName, TrialTimer>,
+    /// The fence of the restore that the store had when this process started.
+    pub(super) restore_at_start: Option<Number>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]

@@ -198,6 +198,7 @@ reasons! {
             => "repeat muster cluster restore with --first and another server";
         RestoreMayBeDone(other: NodeName) => "{other} may have restored the cluster since the provisioner's backup"
             => "start the other servers; if they are lost, repeat muster cluster restore";
+        RestoreAwaitsReport(other: NodeName) => "the provisioner has restarted, and waits up to two minutes for a report of {other}";
         RestoreOtherKey => "the snapshot's keys are encrypted for its previous key" => "run muster cluster restore again";
         K3sBehind(has: String, wanted: String, between: String) => "it has k3s {has}, and an upgrade to {wanted} would skip {between}"
             => "set `version` in [k3s] of cluster.toml to a release of {between}, then muster fetch and muster apply";

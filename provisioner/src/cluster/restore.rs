@@ -6,6 +6,7 @@
 use super::change::init;
 use super::decision::{Decision, Numbers};
 use super::evidence::{ClusterView, DeclaredServer, SILENT_MS, agreed, check_is_server};
+use super::life::SILENCE_MS;
 use super::reachable;
 use super::reasons::{Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
@@ -118,6 +119,13 @@ pub(super) fn begin(
     }
     let asks = view.server(node.as_str()).zip(view.fresh(node).filter(|latest| latest.wants_grant));
     let Some((server, latest)) = asks else { return };
+    // The store may be an old copy, and another server may be restarting with the cluster of a later restore.
+    let may_be_repeated =
+        view.now_ms < SILENCE_MS && view.timers.restore_at_start == next.restore.as_ref().map(|it| it.fence);
+    let is_unheard = |name: &&NodeName| !view.reports.contains_key(*name) && !next.without.contains(name);
+    if may_be_repeated && let Some(other) = view.declared.iter().map(|it| &it.name).find(is_unheard) {
+        return decision.wait(node, Wait::RestoreAwaitsReport(other.clone()));
+    }
     match init::blank(view, server) {
         Err(why) => decision.wait(node, Wait::NotMade(why)),
         Ok(()) if latest.key != order.from.keys.to => decision.wait(node, Wait::RestoreOtherKey),

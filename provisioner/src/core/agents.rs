@@ -15,7 +15,7 @@ use crate::machines::held_settings::hold_for_install;
 use crate::machines::keys::{self, is_server};
 use crate::machines::known::update;
 use crate::machines::known::{machine_row, name_of, note_hardware, note_seen};
-use crate::machines::manifest::{NoManifest, VALID_S, adopt, manifest};
+use crate::machines::manifest::{NoManifest, VALID_S, adopt, manifest, renumber_statements};
 use crate::machines::orders::{self, InstallCase, InstallTarget};
 use crate::machines::pinned;
 use crate::machines::registries::{keep_login, logins_for};
@@ -30,7 +30,7 @@ use crate::store::{StoreError, Tx, events};
 use muster_protocol::capability::Capability;
 use muster_protocol::etcd::{NodeSeen, ServerReport};
 use muster_protocol::grant::{Action, Command, Grant, Start};
-use muster_protocol::hello::{Answer, Hello, Wait, wait};
+use muster_protocol::hello::{Answer, Hello, HighestSeen, Wait, wait};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::removal::RemovalNotice;
@@ -134,7 +134,7 @@ impl Core {
     }
 
     pub fn claim(&mut self, now: Now, from: &Requester, claim: &Claim) -> Result<ClaimAnswer, CoreError> {
-        self.alarms.note_answer(from.fingerprint());
+        self.alarms.note_request(from.fingerprint(), &HighestSeen::default());
         if self.teardown_phase()?.is_some() {
             return Ok(ClaimAnswer::Refused { reason: IN_TEARDOWN.into() });
         }
@@ -189,7 +189,7 @@ impl Core {
         request: &SyncRequest,
     ) -> Result<SyncReply, CoreError> {
         self.watch_for_clone(now, from, &request.status)?;
-        self.check_first_report(now, from, &request.seen)?;
+        self.alarms.note_request(from.fingerprint(), &request.seen);
         if self.teardown_phase()?.is_some() {
             return Ok(self.sync_in_teardown(now, from, request)?);
         }
@@ -417,6 +417,16 @@ fn admitted_sync(
     }
     step.alarms.compare_numbers(cx, tx, now, name, server, (&request.seen, request.installed))?;
     let is_worker = cx.config.machine(name).is_some_and(|machine| machine.role == Role::Worker);
+    if (server || is_worker)
+        && let Some(heard) = step.alarms.take_foreign_number(requester.fingerprint())
+    {
+        if server {
+            step.alarms.freeze_for_foreign_number(tx, now, name, heard)?;
+        } else {
+            skip_used_numbers(cx, tx, heard)?;
+            renumber_statements(tx, name)?;
+        }
+    }
     if is_worker && cx.config.servers().all(|it| step.cluster.servers().contains_key(&it.name)) {
         skip_used_numbers(cx, tx, request.seen.newest())?;
     }

@@ -26,8 +26,6 @@ mod identity;
 mod later_installs;
 /// Replaces, removes, drains and restarts nodes.
 pub mod node_action;
-/// Recognises an old copy of the store by a node's first report.
-mod old_copy;
 /// The other requests of operators.
 pub mod operator;
 /// Adds and removes operators.

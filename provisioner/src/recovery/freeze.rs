@@ -41,6 +41,8 @@ pub struct Alarms {
     number_at_start: Number,
     /// The keys that were admitted then, and have got no number from this process.
     unanswered: BTreeSet<Fingerprint>,
+    /// Higher numbers in the first reports of those keys.
+    foreign_numbers: BTreeMap<Fingerprint, Number>,
 }
 
 impl Alarms {
@@ -49,15 +51,18 @@ impl Alarms {
         Ok(Self { number_at_start: highest(view, cx.online.number)?, unanswered, ..Self::default() })
     }
 
-    /// Call this before this key gets a manifest, roster, grant or command.
-    pub fn note_answer(&mut self, key: Fingerprint) {
-        self.unanswered.remove(&key);
+    /// Call this before a key gets a manifest, roster, grant or command.
+    pub fn note_request(&mut self, key: Fingerprint, seen: &HighestSeen) {
+        let heard = seen.manifest.max(seen.fence).max(seen.roster);
+        if self.unanswered.remove(&key) && heard > self.number_at_start {
+            self.foreign_numbers.insert(key, heard);
+        }
     }
 
-    /// A number that this node cannot have from this store, even if the store's counter has passed it since the start.
-    pub fn find_foreign_number(&self, key: Fingerprint, seen: &HighestSeen) -> Option<Number> {
-        let heard = seen.manifest.max(seen.fence).max(seen.roster);
-        (heard > self.number_at_start && self.unanswered.contains(&key)).then_some(heard)
+    /// A number that this node cannot have from this store. The counter alone does not show that, because an old copy may
+    /// have given the same numbers again while the node was off.
+    pub fn take_foreign_number(&mut self, key: Fingerprint) -> Option<Number> {
+        self.foreign_numbers.remove(&key)
     }
 
     /// Call this when a server has reported such a number.

@@ -183,7 +183,11 @@ pub struct ForNode {
 impl Controller {
     /// From what the store has.
     pub fn new(record: Record, commands: Commands) -> Self {
-        Self { record, commands, ..Self::default() }
+        let timers = PermitTimers {
+            restore_at_start: record.restore.as_ref().map(|it| it.fence),
+            ..PermitTimers::default()
+        };
+        Self { record, commands, timers, ..Self::default() }
     }
 
     pub fn record(&self) -> &Record {

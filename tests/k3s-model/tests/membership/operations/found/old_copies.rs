@@ -53,3 +53,60 @@ fn a_restore_that_the_servers_ignore_ends() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_copy_from_before_the_init_is_recognised() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(4),
+            AwaitProgress(5),
+            Ask(SaveBackup),
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(13),
+            Ask(PutStoreBack),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_copy_from_the_first_installs_spreads_no_failed_value() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Wait(4),
+            Ask(SaveBackup),
+            AwaitProgress(4),
+            AwaitProgress(3),
+            Wait(2),
+            AwaitProgress(1),
+            Wait(2),
+            Wait(18),
+            Ask(PutStoreBack),
+            AwaitProgress(8),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_in_an_old_copy_waits_for_a_server_that_restarts() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(AddArgument),
+            Wait(89),
+            Ask(RestoreCluster),
+            Wait(7),
+            Ask(SaveBackup),
+            Ask(RestoreCluster),
+            Suffer(EndAll),
+            AwaitProgress(4),
+            Ask(PutStoreBack),
+            Ask(FollowHints),
+        ],
+    );
+}
