@@ -4,7 +4,7 @@
 
 use super::Core;
 use super::transaction::Transaction;
-use crate::cluster::controller::Event;
+use crate::cluster::controller::{Controller, Event};
 use crate::cluster::evidence::FRESH_MS;
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reasons::Wait;
@@ -67,6 +67,10 @@ impl Core {
             later.keys.retain(|_, key| *key != from.fingerprint());
             if is_later()? {
                 later.keys.insert(name.clone(), from.fingerprint());
+                match status.evidence.k3s.as_ref().is_some_and(|k3s| k3s.unit == "active") {
+                    true => later.active.insert(name.clone()),
+                    false => later.active.remove(&name),
+                };
                 self.observed.note_name(from.fingerprint(), &name);
             }
             return Ok(());
@@ -92,7 +96,7 @@ impl Core {
                 GateRecord::Initialising { .. } => true,
                 GateRecord::Fresh | GateRecord::Joining { .. } => false,
             }) && is_fixed
-                && record.change_of(&name).is_none()
+                && record.change_of(&name).is_none_or(|it| it.work.upgrade_phase().is_some())
         };
         if identity.is(&machine.identity()) {
             return Ok(());
@@ -103,7 +107,11 @@ impl Core {
                 None => Ok(()),
             };
         }
-        match self.cx.config.held_identity(&name).and_then(|change| identity.find_made_part(change)) {
+        let config = &self.cx.config;
+        let is_name_proven = config.machine(own_name).is_none()
+            && config.held_identity(own_name).is_none()
+            && lists_member(&self.cluster, now, own_name, machine);
+        match config.held_identity(&name).and_then(|change| identity.find_made_part(change, is_name_proven)) {
             Some(change) if self.alarms.frozen(&view, now)?.is_none() => {
                 return self.accept_identity(now, &change);
             }
@@ -124,15 +132,13 @@ impl Core {
         let is_demoted =
             |it: &&MachineConfig| it.role == Role::Worker && request.status.role == Some(Role::Server);
         let Some(machine) = config.machine(name).filter(is_demoted) else { return Ok(()) };
-        let servers =
-            self.cluster.recent_reports(now.mono_ms, FRESH_MS).filter_map(|it| it.report.own.as_ref());
-        let is_member = servers
-            .flat_map(|own| own.members.iter().flatten())
-            .any(|it| it.node() == Some(name.as_str()) && it.peer.is_some() && it.peer == machine.ip());
-        if !is_member
+        // A worker that has become a server since the backup is declared as one instead.
+        let is_promoted = self.observed.later_installs.identities.contains_key(name)
+            && machine_row(&self.cx.store.view()?, name)?.order.is_some();
+        if !lists_member(&self.cluster, now, name, machine)
             || config.held_identity(name).is_some()
             || self.cluster.record().change_of(name).is_some()
-            || self.observed.later_installs.identities.contains_key(name)
+            || is_promoted
         {
             return Ok(());
         }
@@ -262,6 +268,14 @@ impl Transaction<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether a server lists an etcd member with this name at this machine's address.
+fn lists_member(cluster: &Controller, now: Now, name: &NodeName, machine: &MachineConfig) -> bool {
+    let servers = cluster.recent_reports(now.mono_ms, FRESH_MS).filter_map(|it| it.report.own.as_ref());
+    servers
+        .flat_map(|own| own.members.iter().flatten())
+        .any(|it| it.node() == Some(name.as_str()) && it.peer.is_some() && it.peer == machine.ip())
 }
 
 fn is_later_install(view: &impl Read, name: &NodeName, install: Number) -> Result<bool, StoreError> {

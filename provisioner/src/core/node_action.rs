@@ -85,6 +85,14 @@ impl Core {
             }
         };
         self.cluster.may(&self.cx.moment(&view, now)?, &request)?;
+        // The quorum was not checked for a member that the store does not know as one.
+        if ask.action == NodeAction::CutPower
+            && let Some(later) = self.observed.later_installs.identities.get(name)
+            && later.role == Role::Server
+            && machine.role == Role::Worker
+        {
+            return Err(Refusal::RunsAsOther(name.clone(), later.role, later.name.clone()).into());
+        }
         let mut plan = self.node_plan(&view, machine, ask)?;
         if ask.action == NodeAction::Reinstall {
             self.check_not_cloned(now, name)?;

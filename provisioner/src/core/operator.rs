@@ -126,9 +126,12 @@ impl Core {
             {
                 keys::note_picked(step.tx, now, requester, name, (*mac, found.class))?;
             }
-            keys::may_replace(step.tx, step.cluster, &step.moment()?, name, key, replace)?;
+            let later = &step.observed.later_installs;
+            let is_later = later.keys.get(name) == Some(&key);
+            let has_joined = is_later && later.active.contains(name);
+            keys::may_replace(step.tx, step.cluster, &step.moment()?, name, key, replace, has_joined)?;
             // A reinstall was confirmed for the other machine's disk, not for this install.
-            if step.observed.later_installs.keys.get(name) == Some(&key) {
+            if is_later {
                 update(step.tx, name, |row| row.former_install = None)?;
                 if step
                     .cluster

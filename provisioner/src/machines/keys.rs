@@ -183,7 +183,8 @@ pub fn readmit(tx: &mut Tx, name: &NodeName, former: MachineRow) -> Result<bool,
     tx.put(MACHINES, name.as_str(), &former).map(|()| true)
 }
 
-/// Checks that this key may take the place of an installed machine's key. `replace` is `--replace-key`.
+/// Checks that this key may take the place of an installed machine's key. `replace` is `--replace-key`. With `has_joined`, its
+/// machine already runs as this node.
 pub fn may_replace(
     view: &impl Read,
     cluster: &Controller,
@@ -191,6 +192,7 @@ pub fn may_replace(
     name: &NodeName,
     key: Fingerprint,
     replace: bool,
+    has_joined: bool,
 ) -> Result<(), MachineError> {
     let new_disk = take_over(declared(moment.config, name)?, key);
     let row = machine_row(view, name)?;
@@ -202,7 +204,7 @@ pub fn may_replace(
         let nodes = reachable::helper(view, None).map(|(_, nodes)| nodes);
         nodes.is_some_and(|nodes| nodes.iter().any(|seen| seen.name == *name && !seen.ready))
     });
-    if is_up && has_old_node {
+    if is_up && has_old_node && !has_joined {
         return Err(MachineError::OldNode { name: name.clone(), hint: new_disk });
     }
     // The old machine would be retired, and restart without a permit.

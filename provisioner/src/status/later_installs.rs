@@ -6,16 +6,18 @@ use crate::config::identity::{IdentityChange, NodeIdentity};
 use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::keys::Fingerprint;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-/// Both maps have only declared names.
+/// It has only declared names.
 #[derive(Default)]
 pub struct LaterInstalls {
     /// Admitted machines that run as another node than the store says.
     pub identities: BTreeMap<NodeName, LaterIdentity>,
     /// Keys that are not admitted, and run as this node.
     pub keys: BTreeMap<NodeName, Fingerprint>,
+    /// The names whose machine with such a key has an active k3s. So the cluster has accepted its node password.
+    pub active: BTreeSet<NodeName>,
 }
 
 pub struct LaterIdentity {
@@ -32,14 +34,19 @@ impl LaterIdentity {
             && self.address.is_none_or(|address| declared.address.is_some_and(|it| it.address == address))
     }
 
-    /// The part of a held change that this install has made, if that explains all of its identity.
-    pub fn find_made_part(&self, IdentityChange { from, to }: &IdentityChange) -> Option<IdentityChange> {
+    /// The part of a held change that this install has made, if that explains all of its identity. With `is_name_proven`, it
+    /// may have a name that it got between the two.
+    pub fn find_made_part(
+        &self,
+        IdentityChange { from, to }: &IdentityChange,
+        is_name_proven: bool,
+    ) -> Option<IdentityChange> {
         let made = [to.address, from.address]
             .map(|address| NodeIdentity { name: self.name.clone(), role: self.role, address })
             .into_iter()
             .find(|made| self.is(made))?;
-        let is_declared =
-            [&from.name, &to.name].contains(&&made.name) && [from.role, to.role].contains(&made.role);
+        let is_declared = (is_name_proven || [&from.name, &to.name].contains(&&made.name))
+            && [from.role, to.role].contains(&made.role);
         is_declared.then(|| IdentityChange { from: from.clone(), to: made })
     }
 }

@@ -51,3 +51,87 @@ fn a_member_of_etcd_stays_a_server_although_the_backup_lacks_its_install() {
         &[Ask(SaveBackup), Wait(207), Ask(SwapRoles(0, 3)), Wait(34), Ask(RestoreProvisioner)],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_later_install_with_a_hung_kubelet_can_be_approved() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Ask(RestoreCluster),
+            Wait(24),
+            Wait(7),
+            Ask(NewPc(4)),
+            AwaitProgress(14),
+            Suffer(HangKubelet(4)),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_keeps_a_name_from_between_the_backup_and_the_newest_file() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Ask(Rename(0)),
+            Wait(112),
+            Ask(SwapRoles(4, 3)),
+            Wait(20),
+            Ask(Rename(0)),
+            AwaitProgress(8),
+            Ask(PutStoreBack),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_member_of_etcd_stays_a_server_although_the_backup_lacks_its_order() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(SaveBackup),
+            Ask(RestoreProvisioner),
+            Wait(207),
+            Ask(SwapRoles(0, 3)),
+            Wait(34),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rollback_does_not_take_a_later_address_from_a_server() {
+    check(
+        Shape { adopted: 1, ..Shape::new(1, 0) },
+        &[
+            Ask(RestoreCluster),
+            Ask(NewAddress(0)),
+            Wait(18),
+            Suffer(Blackout { switch_s: 0, has_links: false }),
+            AwaitProgress(6),
+            Wait(14),
+            Ask(RestoreProvisioner),
+            Wait(6),
+            Ask(Node(NodeAction::Rollback, 0)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_approved_machine_stays_on_before_its_mac_is_declared() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Ask(DeclareNewPc(2)),
+            Wait(250),
+            Ask(Rename(1)),
+            Ask(RestoreProvisioner),
+            Ask(UpdateOs { is_bad: true }),
+        ],
+    );
+}

@@ -80,3 +80,20 @@ fn a_store_from_the_middle_of_a_restore_stops_no_needed_voter() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_power_of_a_worker_that_became_a_voter_after_the_backup_is_not_cut() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Grow),
+            Ask(Reinstall(2)),
+            AwaitProgress(7),
+            Wait(38),
+            Ask(RestoreProvisioner),
+            Wait(25),
+            Ask(Node(NodeAction::CutPower, 1)),
+        ],
+    );
+}

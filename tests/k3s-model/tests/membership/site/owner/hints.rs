@@ -76,7 +76,7 @@ impl Site {
                 .map(|place| self.replace_machine(place));
         } else if says("turn it off") {
             (0..self.machines.len())
-                .filter(|at| self.is_retired(*at))
+                .filter(|at| self.is_retired(*at) && !self.is_admitted(*at))
                 .collect::<Vec<_>>()
                 .into_iter()
                 .for_each(|at| self.switch_off(at));
@@ -245,6 +245,12 @@ impl Site {
             _ => return None,
         };
         Some(self.send_request(request))
+    }
+
+    /// No hint calls such a machine retired, even if a restored `cluster.toml` lacks its MAC address.
+    fn is_admitted(&self, at: usize) -> bool {
+        (0..self.places())
+            .any(|place| self.service.row(&self.name(place)).key() == Some(self.read_screen(at)))
     }
 
     /// The owner knows which of two machines is the replacement.
