@@ -60,6 +60,11 @@ impl LastReport {
         matches!(self.report.record, GateRecord::Joining { .. }) || self.report.granted.is_some()
     }
 
+    /// Whether it asks to join, and has never begun to.
+    pub fn awaits_first_grant(&self) -> bool {
+        self.wants_grant && self.report.record == GateRecord::Fresh
+    }
+
     /// Whether it is a healthy voter, and its API server is ready.
     pub fn is_serving_voter(&self) -> bool {
         self.report.own.as_ref().is_some_and(|own| own.healthy && own.ready && !own.learner)
@@ -234,6 +239,12 @@ pub fn others(
     let first = found.first().and_then(|(_, leader)| *leader);
     let leader = first.filter(|_| found.iter().all(|(_, leader)| *leader == first));
     Ok(Others { members, well, voting, leader })
+}
+
+/// Whether this server must join before it can work. etcd may still list the member of its earlier disk.
+pub fn needs_join(view: &ClusterView<'_>, identity: ClusterIdentity, server: &DeclaredServer) -> bool {
+    view.fresh(&server.name).is_some_and(LastReport::awaits_first_grant)
+        || others(view, identity, server).is_ok_and(|others| others.lists(server).is_none())
 }
 
 /// The one list that every fresh server with an answer gives; none or two is an error.

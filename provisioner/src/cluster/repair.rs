@@ -61,7 +61,8 @@ pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
                 && latest.report.record == GateRecord::Fresh
                 && latest.report.own.is_none()
         });
-        if !blank && !record.without.contains(&server.name) {
+        let is_excepted = record.without.contains(&server.name) && view.fresh(&server.name).is_none();
+        if !blank && !is_excepted {
             return Err(Refusal::MayHoldData(server.name.clone()));
         }
     }

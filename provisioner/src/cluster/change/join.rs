@@ -81,10 +81,7 @@ fn unfinished(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
 pub fn find_old_member(record: &Record, view: &ClusterView<'_>, server: &DeclaredServer) -> Option<Wait> {
     let Cluster::Up { identity } = record.cluster else { return None };
     let latest = view.fresh(&server.name)?;
-    if !latest.wants_grant
-        || latest.report.record != GateRecord::Fresh
-        || record.change_of(&server.name).is_some()
-    {
+    if !latest.awaits_first_grant() || record.change_of(&server.name).is_some() {
         return None;
     }
     let others = others(view, identity, server).ok()?;

@@ -9,7 +9,9 @@ use super::replace::{drain, leader};
 use super::{Next, Step, advance, join, system};
 use crate::cluster::decision::{Decision, Numbers};
 use crate::cluster::disruption::{is_only_member, is_repair, may_begin, may_stop, stays_down};
-use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Reports, agreed, old_store, others};
+use crate::cluster::evidence::{
+    ClusterView, DeclaredServer, LastReport, Reports, agreed, needs_join, old_store, others,
+};
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::reachable::{Helper, Life, helper, worker_life};
@@ -88,11 +90,6 @@ fn start(next: &Outdated, phase: UpgradePhase, numbers: &mut Numbers, decision: 
     Change { force: next.force, ..change }
 }
 
-/// Somebody removed it from etcd's members. It must join again first, and for that the lock must be free.
-fn has_left(identity: ClusterIdentity, view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
-    others(view, identity, server).is_ok_and(|others| others.lists(server).is_none())
-}
-
 /// What a server needs next.
 pub fn next(
     change: &Change,
@@ -102,7 +99,8 @@ pub fn next(
     view: &ClusterView<'_>,
     server: &DeclaredServer,
 ) -> Step {
-    if has_left(identity, view, server) {
+    // The lock must be free for its join.
+    if needs_join(view, identity, server) {
         let what = format!("{} is no longer an etcd member, so its upgrade has ended", change.node);
         return advance(change, Err(Next::Done(what)), false);
     }

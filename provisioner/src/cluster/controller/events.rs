@@ -423,6 +423,14 @@ fn lift_spent_pauses(record: &mut Record, outdated: &[Outdated], facts: &Facts) 
 
 /// Upgrades that have begun go on to the new versions. So a release that does not start can be followed by a better one.
 fn redirect(record: &mut Record, new: &Config, force: bool) {
+    // Its phase may go back, and then no longer shows a cancel that this server has switched.
+    let switched = record.change.as_ref().filter(|lock| {
+        let versions = lock.upgrade_from(UpgradePhase::Switch).zip(new.machine(&lock.node));
+        versions.is_some_and(|(to, machine)| !versions::runs(to, &versions::wanted(new, machine)))
+    });
+    if let Some(lock) = switched {
+        record.pauses.unproven = Some(lock.node.clone());
+    }
     for change in record.changes_mut() {
         let (Work::Upgrade { phase, to }, Some(machine)) = (&mut change.work, new.machine(&change.node))
         else {

@@ -10,7 +10,7 @@ pub mod holders;
 
 pub use health::{is_broken, is_stuck, measure_phase_ms, stays_down};
 
-use super::evidence::{ClusterView, DeclaredServer, Others, agreed, others};
+use super::evidence::{ClusterView, DeclaredServer, Others, agreed, needs_join, others};
 use super::permit::{Disruption, Effect, Purpose, Traits};
 use super::phases::UpgradePhase;
 use super::reasons::{Obstacle, Wait};
@@ -81,11 +81,7 @@ pub fn may_begin(
             others(view, identity, server).and_then(|it| check_quorum(record, view, server, kind, it))
         }
         // With the lock, it would keep itself from joining.
-        Effect::Restarts
-            if takes_lock && others(view, identity, server).is_ok_and(|it| it.lists(server).is_none()) =>
-        {
-            Err(Wait::NotJoined)
-        }
+        Effect::Restarts if takes_lock && needs_join(view, identity, server) => Err(Wait::NotJoined),
         Effect::Restarts | Effect::StopsCluster => may_stop(record, view, node, kind),
     };
     quorum.map_err(|why| match (why, holders.iter().find(|holder| holder.is_stopping)) {

@@ -70,3 +70,60 @@ fn a_learner_of_a_lost_first_server_leads_to_a_restore() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_newer_k3s_repairs_a_server_whose_redirected_upgrade_was_cancelled() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(27),
+            Wait(19),
+            AwaitProgress(7),
+            AwaitProgress(5),
+            Ask(Upgrade),
+            Wait(7),
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(7),
+            Suffer(PowerCycle(0)),
+            Ask(UpgradeWithOption),
+            Ask(Node(Cancel, 0)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_init_is_not_abandoned_while_an_excepted_server_runs_with_its_data() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(28),
+            Ask(AddFatal(Harm::CrashesKernel)),
+            Ask(SaveBackup),
+            Wait(71),
+            Ask(RestoreProvisioner),
+            Suffer(DeadMachine(0)),
+            Ask(Without(1)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_upgrade_ends_if_its_server_has_no_datastore() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(PowerOff(0)),
+            Wait(26),
+            Ask(NewPc(0)),
+            Wait(45),
+            Ask(RestoreProvisioner),
+            Suffer(EndAll),
+            Suffer(PowerOff(3)),
+            Wait(39),
+            Ask(UpgradeWithOption),
+        ],
+    );
+}

@@ -732,3 +732,21 @@ fn an_open_trial_gets_no_option_that_was_added_during_an_upgrade() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_option_is_no_repair_because_a_server_is_still_starting() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(Rename(0)),
+            Wait(21),
+            AwaitProgress(8),
+            Ask(UpgradeWithOption),
+            Ask(RestoreProvisioner),
+            Ask(Upgrade),
+            AwaitProgress(3),
+            Suffer(HangKubelet(2)),
+        ],
+    );
+}
