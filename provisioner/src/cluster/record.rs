@@ -179,6 +179,13 @@ impl Record {
         self.change_of(node)?.upgrade_from(UpgradePhase::Fetch)
     }
 
+    /// Gives an init or a join a fence that its server accepts. A replacement keeps its own: only later orders belong to it.
+    pub fn renumber_grants(&mut self, fence: Number) {
+        if let Some(lock) = self.change.as_mut().filter(|lock| lock.has_grants()) {
+            lock.fence = fence;
+        }
+    }
+
     /// The changes that are under way.
     pub fn changes(&self) -> impl Iterator<Item = &Change> {
         self.change.iter().chain(&self.workers)
@@ -227,6 +234,10 @@ impl Change {
         if work != self.work {
             (self.work, self.failed) = (work, None);
         }
+    }
+
+    pub fn has_grants(&self) -> bool {
+        matches!(self.work, Work::Init { .. } | Work::Join { .. })
     }
 
     /// It has left the cluster, and is to be installed.

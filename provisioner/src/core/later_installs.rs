@@ -18,6 +18,7 @@ use crate::machines::identity::{note_former_install, rename_rows};
 use crate::machines::images::files;
 use crate::machines::known::{machine_row, name_of, update};
 use crate::machines::manifest::read_last_manifest;
+use crate::machines::orders::newest_install;
 use crate::status::later_installs::LaterIdentity;
 use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_key};
 use crate::store::{Read, StoreError, events, generation};
@@ -134,7 +135,7 @@ impl Core {
         let Some(machine) = config.machine(name).filter(is_demoted) else { return Ok(()) };
         // A worker that has become a server since the backup is declared as one instead.
         let is_promoted = self.observed.later_installs.identities.contains_key(name)
-            && machine_row(&self.cx.store.view()?, name)?.order.is_some();
+            && newest_install(&self.cx.store.view()?, name)?.is_some();
         if !lists_member(&self.cluster, now, name, machine)
             || config.held_identity(name).is_some()
             || self.cluster.record().change_of(name).is_some()

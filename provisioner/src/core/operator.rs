@@ -181,7 +181,10 @@ impl Core {
         let (ahead, age_s) =
             (self.alarms.list_generations_ahead(own), now.unix().saturating_sub(self.cx.trust.build_epoch));
         let needed = (!ahead.is_empty()).then(|| higher(own.generation, &ahead, age_s));
-        self.cx.store.write(|tx| thaw(tx, now, by, needed))?.then_some(()).ok_or(OperatorError::NotFrozen)
+        self.write(now, |step| match thaw(step.tx, now, by, needed)? {
+            true => Ok(step.handle(Event::Thawed)?),
+            false => Err(OperatorError::NotFrozen),
+        })
     }
 
     pub fn backup(&mut self, now: Now) -> Result<Vec<u8>, OperatorError> {

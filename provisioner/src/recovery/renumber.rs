@@ -3,7 +3,6 @@
 
 use crate::api::erase::EraseState;
 use crate::api::teardown::TeardownPhase;
-use crate::cluster::phases::Work;
 use crate::cluster::record::{Change, Record};
 use crate::store::rows::{COMMANDS, ERASURE_PREFIX, ERASURES, ORDERS, OrderState};
 use crate::store::teardown::TeardownRow;
@@ -17,13 +16,11 @@ pub fn renumber(tx: &mut Tx, delegation: u32) -> Result<(), StoreError> {
     if let Some(teardown) = TeardownRow::read(tx)? {
         TeardownRow { phase: TeardownPhase::Suspended, ..teardown }.save(tx)?;
     }
-    if let Some(mut record) = tx.decoded::<Record>("membership")? {
-        // Grants carry the number of a join. A replacement needs its old one: only later orders belong to it.
-        let grants = |change: &&mut Change| matches!(change.work, Work::Init { .. } | Work::Join { .. });
-        if let Some(change) = record.change.as_mut().filter(grants) {
-            change.fence = tx.next_number(delegation)?;
-            tx.put_signed("membership", &wire::encode(&record))?;
-        }
+    if let Some(mut record) = tx.decoded::<Record>("membership")?
+        && record.change.as_ref().is_some_and(Change::has_grants)
+    {
+        record.renumber_grants(tx.next_number(delegation)?);
+        tx.put_signed("membership", &wire::encode(&record))?;
     }
     Ok(())
 }

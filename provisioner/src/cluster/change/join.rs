@@ -251,10 +251,7 @@ fn gone(view: &ClusterView<'_>, joiner: &DeclaredServer, fence: Number, last: Jo
             !latest.report.data.is_empty() && view.now_ms.saturating_sub(latest.at_ms) > SILENT_MS
         }),
         (false, Some(latest)) => {
-            // A thawed copy of the store may have missed both the end of this join and a removal.
-            let has_joined = matches!(latest.report.record, GateRecord::Member { .. })
-                && fence.generation < view.newest.generation;
-            (has_joined || latest.report.record == GateRecord::Joining { fence }) && evicted(latest, joiner)
+            latest.report.record == GateRecord::Joining { fence } && evicted(latest, joiner)
         }
         (false, None) => false,
     }

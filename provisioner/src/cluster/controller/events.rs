@@ -67,6 +67,8 @@ pub enum Event<'a> {
     UpdateFailed { node: &'a NodeName, system: SystemId },
     /// This server has got the permit to restart k3s by itself.
     Restarts(&'a NodeName),
+    /// The store continues above the numbers that the nodes have seen.
+    Thawed,
     /// A second has passed: it is decided what comes next.
     Tick(&'a Facts),
 }
@@ -155,6 +157,11 @@ impl Controller {
             }
             Event::Restarts(node) => {
                 holders::note_own_restart(&mut unsaved.next.record, &mut unsaved.next.timers, node)
+            }
+            Event::Thawed => {
+                let fence = unsaved.number();
+                unsaved.next.record.renumber_grants(fence);
+                unsaved.next.grants.clear();
             }
             Event::Tick(facts) => unsaved.decide(moment, facts),
         }

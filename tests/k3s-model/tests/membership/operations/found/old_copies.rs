@@ -110,3 +110,21 @@ fn a_restore_in_an_old_copy_waits_for_a_server_that_restarts() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_thaw_gives_an_init_a_fence_that_its_server_accepts() {
+    check(
+        NEW_CLUSTER,
+        &[
+            AwaitProgress(7),
+            Wait(10),
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(4),
+            Ask(SaveBackup),
+            Ask(RestoreProvisioner),
+            AwaitProgress(5),
+            Ask(PutStoreBack),
+        ],
+    );
+}
