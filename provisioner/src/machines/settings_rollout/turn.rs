@@ -38,6 +38,11 @@ impl RolloutNode<'_> {
         }
     }
 
+    /// It can try no options then, for example until it may join.
+    fn is_k3s_stopped(&self) -> bool {
+        self.status.and_then(|status| status.evidence.k3s.as_ref()).is_some_and(|k3s| k3s.unit == "inactive")
+    }
+
     fn is_starting(&self) -> bool {
         self.status.is_some_and(|status| {
             status.systems.as_ref().is_some_and(|systems| systems.on_trial)
@@ -79,7 +84,11 @@ pub(super) fn check_turn(node: &RolloutNode<'_>, all: &[RolloutNode<'_>]) -> Res
     let can_try = |other: &RolloutNode<'_>| other.status.is_some() && other.permit.is_ok();
     let is_ahead = |other: &&RolloutNode<'_>| {
         other.trial.as_ref().is_some_and(|trial| {
-            !is_repair || can_try(other) && !trial.has_failed && !(trial.was_working && other.is_broken)
+            !is_repair
+                || can_try(other)
+                    && (!other.is_k3s_stopped() || node.is_k3s_stopped())
+                    && !trial.has_failed
+                    && !(trial.was_working && other.is_broken)
         })
     };
     if let Some(other) = others().find(is_ahead) {

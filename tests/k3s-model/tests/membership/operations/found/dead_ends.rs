@@ -127,3 +127,31 @@ fn an_upgrade_ends_if_its_server_has_no_datastore() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_trial_on_a_server_that_cannot_join_holds_up_no_repair() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Suffer(Blackout { switch_s: 30, has_links: true }),
+            AwaitProgress(2),
+            AwaitProgress(5),
+            AwaitProgress(3),
+            Ask(Rename(1)),
+            Ask(AddFatal(Harm::StopsK3s)),
+            AwaitProgress(12),
+            AwaitProgress(4),
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Wait(163),
+            Suffer(CutFromPeers(3)),
+            Wait(7),
+            AwaitProgress(9),
+            Ask(Unlock),
+            AwaitProgress(1),
+            AwaitProgress(10),
+            Ask(UpgradeWithOption),
+            AwaitProgress(3),
+        ],
+    );
+}
