@@ -78,10 +78,11 @@ pub fn begin(
     let is_rolling_back = works().any(|work| Disruption::of(work) == Disruption::OsRollback);
     let mut queue = record.rollout.queue.clone();
     queue.retain(|next| !is_updating || next.to.is_rollback() && !is_rolling_back);
-    // A server waits with the lock for this worker's promotion, which may need a newer agent.
-    if let Some(worker) =
-        view.promoted.filter(|_| record.change.as_ref().is_some_and(Change::waits_for_install))
-    {
+    // The servers wait for this worker's promotion, which may need a newer agent: one with the lock, or both of two.
+    if let Some(worker) = view.promoted.filter(|worker| {
+        record.change.as_ref().is_some_and(Change::waits_for_install)
+            || view.declared.len() == 2 && queue.iter().any(|next| next.node == **worker)
+    }) {
         queue.retain(|next| next.node == *worker || next.to.is_rollback());
     }
     let is_server = |next: &&Queued| view.server(next.node.as_str()).is_some();

@@ -155,3 +155,19 @@ fn a_trial_on_a_server_that_cannot_join_holds_up_no_repair() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_third_server_gets_its_os_update_before_the_other_two() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Rename(2)),
+            Ask(Node(Cancel, 2)),
+            Ask(Node(NodeAction::Rollback, 2)),
+            Ask(Grow),
+            Wait(38),
+            Ask(RestoreCluster),
+        ],
+    );
+}
