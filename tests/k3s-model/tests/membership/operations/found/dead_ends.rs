@@ -171,3 +171,22 @@ fn the_third_server_gets_its_os_update_before_the_other_two() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_install_falls_back_to_an_image_that_nodes_run() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Ask(UpdateOs { is_bad: true }),
+            Ask(UpdateOs { is_bad: true }),
+            Wait(31),
+            AwaitProgress(8),
+            Ask(UpdateOs { is_bad: false }),
+            Wait(38),
+            Suffer(PowerOff(0)),
+            Wait(37),
+            Ask(DeclareNewPc(0)),
+        ],
+    );
+}
