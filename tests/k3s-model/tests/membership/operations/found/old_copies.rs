@@ -128,3 +128,12 @@ fn a_thaw_gives_an_init_a_fence_that_its_server_accepts() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_entry_whose_new_machine_has_died_returns_to_the_old_one() {
+    check(
+        Shape::new(3, 0),
+        &[Ask(Reinstall(1)), AwaitProgress(9), Ask(NewPc(1)), Ask(PutStoreBack), Suffer(DeadMachine(3))],
+    );
+}

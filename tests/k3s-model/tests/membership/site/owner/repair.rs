@@ -6,7 +6,7 @@ use super::hints::{Hint, list_hints};
 use super::requests::Request;
 use crate::site::Site;
 use crate::site::faults::Fault;
-use crate::site::machine::Contents;
+use crate::site::machine::{Contents, mac};
 use crate::site::node::FATAL;
 use muster::api::node::NodeAction;
 use muster::api::status::{ClusterStatus, MachineState};
@@ -77,6 +77,7 @@ impl Site {
         if self.service.config().text.contains(FATAL) || file.list(ARGUMENTS) != self.pull().list(ARGUMENTS) {
             let _refused = self.request(Request::DeleteFatalValues);
         }
+        self.declare_running_machines();
         // Installs avoid the last image if its trial was cut short, and may get a bad one instead.
         let has_bad_install = |n: u8| {
             (0..self.places())
@@ -122,6 +123,24 @@ impl Site {
             });
         }
         hints
+    }
+
+    /// A replacement has died before the provisioner admitted it. The owner gives its entry back to the machine that works.
+    fn declare_running_machines(&mut self) {
+        for place in 0..self.places() {
+            let admitted = self.service.row(&self.name(place)).key();
+            let running = self
+                .nodes
+                .iter()
+                .find(|node| node.run.is_working && Some(node.key.fingerprint()) == admitted);
+            if let Some(at) = running.map(|node| node.at)
+                && self.machines[self.holder(place)].is_dead
+            {
+                let _refused = self.apply(|file| {
+                    file.set_toml(&format!("machine/{place}/mac"), &format!("['{}']", mac(at)))
+                });
+            }
+        }
     }
 
     /// The first thing that is not as declared.
