@@ -126,7 +126,19 @@ pub(super) fn begin(
     if may_be_repeated && let Some(other) = view.declared.iter().map(|it| &it.name).find(is_unheard) {
         return decision.wait(node, Wait::RestoreAwaitsReport(other.clone()));
     }
-    match init::blank(view, server) {
+    // It got its grant after the provisioner's backup, and accepts only the same nonce again.
+    let is_from_backup = next
+        .restore
+        .as_ref()
+        .is_some_and(|it| it.fence.generation < view.newest.generation && it.fence < latest.seen_fence);
+    let blank = match latest.report.record {
+        GateRecord::Initialising { nonce } if is_from_backup => {
+            numbers.nonce = nonce;
+            Ok(())
+        }
+        _ => init::blank(view, server),
+    };
+    match blank {
         Err(why) => decision.wait(node, Wait::NotMade(why)),
         Ok(()) if latest.key != order.from.keys.to => decision.wait(node, Wait::RestoreOtherKey),
         Ok(()) => {

@@ -459,6 +459,7 @@ fn admitted_sync(
         step.handle(Event::UpdateFailed { node: name, system: failed.system })?;
     }
     step.follow_later_upgrade(name, request)?;
+    step.end_finished_reinstall(name, request)?;
     step.end_restored_change(name, |change| request.installed < Some(change.fence))?;
     let results = &request.results;
     let reaches_server = request.status.evidence.balancer == Some(true);

@@ -20,7 +20,9 @@ use crate::machines::known::{machine_row, name_of, update};
 use crate::machines::manifest::read_last_manifest;
 use crate::machines::orders::newest_install;
 use crate::status::later_installs::LaterIdentity;
-use crate::store::rows::{HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, number_key};
+use crate::store::rows::{
+    FORMER_HARDWARE, HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, former_hardware_key, number_key,
+};
 use crate::store::{Read, StoreError, events, generation};
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::hello::Hello;
@@ -207,6 +209,32 @@ impl Transaction<'_> {
         {
             let what = "its reinstall or removal was in the backup, and has ended; repeat the command if you still want it";
             events::note(self.tx, self.now.unix_ms, name.as_str(), what, None)?;
+            self.handle(Event::ChangeObsolete(name))?;
+        }
+        Ok(())
+    }
+
+    /// Ends a reinstall from the backup that has been carried out since. It would take the new install out of the cluster.
+    pub(super) fn end_finished_reinstall(
+        &mut self,
+        name: &NodeName,
+        request: &SyncRequest,
+    ) -> Result<(), StoreError> {
+        let Some(change) = self.cluster.record().change_of(name) else { return Ok(()) };
+        let has_joined = request.server.as_ref().is_some_and(|it| it.record != GateRecord::Fresh);
+        if matches!(change.work, Work::Replace { .. })
+            && request.installed > Some(change.fence)
+            && (has_joined || !change.waits_for_install())
+            && change.fence.generation < generation(self.tx)?
+        {
+            self.tx.delete(FORMER_HARDWARE, &former_hardware_key(name))?;
+            events::note(
+                self.tx,
+                self.now.unix_ms,
+                name.as_str(),
+                "its reinstall was finished after the backup",
+                None,
+            )?;
             self.handle(Event::ChangeObsolete(name))?;
         }
         Ok(())

@@ -100,7 +100,12 @@ pub fn may_stop(
     kind: Disruption,
 ) -> Result<(), Wait> {
     let Some(server) = view.server(node.as_str()) else { return Ok(()) };
-    let Some(identity) = find_cluster(record, view, server) else { return Ok(()) };
+    let Some(identity) = find_cluster(record, view, server) else {
+        // If the backup lacks its install, its reports about etcd count only once it is approved.
+        let is_unknown = view.newest.generation > 0 && !view.reports.contains_key(node);
+        let is_rollout = kind.traits().purpose != Purpose::OneNode;
+        return if is_unknown && is_rollout { Err(Wait::KnowsNoCluster(node.clone())) } else { Ok(()) };
+    };
     if find_exception(record, view, server, kind).is_some() {
         return Ok(());
     }

@@ -139,3 +139,19 @@ fn a_restore_from_the_backup_does_not_run_beside_its_repetition() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_restore_that_began_after_the_backup_continues() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Ask(AddFatal(Harm::StopsK3s)),
+            Ask(RestoreCluster),
+            Ask(SaveBackup),
+            Suffer(Blackout { switch_s: 240, has_links: true }),
+            Wait(120),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}

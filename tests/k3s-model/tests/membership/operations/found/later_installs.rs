@@ -135,3 +135,25 @@ fn an_approved_machine_stays_on_before_its_mac_is_declared() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_reinstall_from_the_backup_does_not_remove_its_own_install() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Wait(1),
+            Ask(NewPc(2)),
+            AwaitProgress(5),
+            Ask(SaveBackup),
+            Suffer(MovePorts),
+            Wait(24),
+            AwaitProgress(9),
+            Suffer(PowerOff(0)),
+            AwaitProgress(7),
+            Ask(RestoreProvisioner),
+            Wait(2),
+            AwaitProgress(1),
+        ],
+    );
+}

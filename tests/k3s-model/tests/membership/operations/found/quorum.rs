@@ -97,3 +97,20 @@ fn the_power_of_a_worker_that_became_a_voter_after_the_backup_is_not_cut() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_server_whose_install_the_backup_lacks_gets_no_trial_before_its_approval() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(SaveBackup),
+            Ask(RestoreProvisioner),
+            Ask(Edit { key: "machine/*/network_files", place: 4, removes: false }),
+            Suffer(EndAll),
+            Wait(7),
+            Wait(38),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
