@@ -311,7 +311,7 @@ pub(super) fn save_config(
     pinned::pin_all(step.tx, &step.cx.config)?;
     hold_current(step.tx, &step.cx.config, new, step.cluster.record())?;
     let moment = step.moment()?;
-    note_upgrade_options(step.tx, &step.cx.config, new, |name| {
+    note_upgrade_options(step.tx, &step.cx.config, new, step.cluster.record(), |name| {
         let k3s = step.observed.status(name).and_then(|status| status.evidence.k3s.as_ref());
         k3s.is_some_and(|k3s| k3s.unit == "activating") && step.cluster.has_failed(&moment, name)
     })?;

@@ -3,6 +3,7 @@
 //! The order of a rollout cannot ensure that. A broken node gets settings out of turn, and a new cluster gets them at once.
 
 use super::pinned;
+use crate::cluster::record::{Cluster, Record};
 use crate::cluster::versions::may_follow;
 use crate::config::checked::Config;
 use crate::store::rows::{UPGRADE_OPTIONS, UPGRADE_OPTIONS_KEY, UpgradeOption};
@@ -17,6 +18,7 @@ pub fn note_upgrade_options(
     tx: &mut Tx,
     old: &Config,
     new: &Config,
+    record: &Record,
     fails_to_start: impl Fn(&NodeName) -> bool,
 ) -> Result<(), StoreError> {
     let declares = |config: &Config, it: &UpgradeOption| {
@@ -25,6 +27,11 @@ pub fn note_upgrade_options(
     let saved = tx.get(UPGRADE_OPTIONS, UPGRADE_OPTIONS_KEY)?.unwrap_or_default();
     let mut options = saved.clone();
     options.retain(|it| declares(new, it));
+    let mut outdated = pinned::installed(tx, old)?;
+    outdated.retain(|_, has| is_older(&has.k3s, &new.k3s.version));
+    let is_repair = outdated.keys().any(fails_to_start);
+    // Otherwise, an argument that this edit deletes may be what stops the old k3s.
+    let do_old_options_work = matches!(record.cluster, Cluster::Up { .. }) && !is_repair;
     for (key, values) in new.k3s.extra.iter().filter(|_| is_older(&old.k3s.version, &new.k3s.version)) {
         let before = old.k3s.extra.iter().filter(|(known, _)| known == key).flat_map(|(_, values)| values);
         let replaces: Vec<String> = before.filter(|it| !values.contains(it)).cloned().collect();
@@ -32,14 +39,17 @@ pub fn note_upgrade_options(
             k3s: new.k3s.version.clone(),
             key: key.clone(),
             value: value.clone(),
-            replaces: replaces.clone(),
+            replaces: replaces
+                .iter()
+                .filter(|it| do_old_options_work || is_same_flag(key, it, value))
+                .cloned()
+                .collect(),
         };
         options.extend(values.iter().map(option).filter(|it| !declares(old, it)));
     }
-    let mut outdated = pinned::installed(tx, old)?;
-    outdated.retain(|_, has| is_older(&has.k3s, &new.k3s.version));
+
     // A new option may be what such a k3s needs, and the upgrade waits for its repair.
-    if old.k3s.version == new.k3s.version && !outdated.is_empty() && !outdated.keys().any(fails_to_start) {
+    if old.k3s.version == new.k3s.version && !outdated.is_empty() && !is_repair {
         options.extend(list_new_flags(old, new, &saved));
     }
     if options == saved { Ok(()) } else { tx.put(UPGRADE_OPTIONS, UPGRADE_OPTIONS_KEY, &options) }
@@ -54,10 +64,7 @@ fn list_new_flags(old: &Config, new: &Config, withheld: &[UpgradeOption]) -> Vec
             withheld.iter().any(|it| it.key == *key && it.value == *value && it.replaces.is_empty())
         };
         for value in values {
-            let is_same_flag = |other: &String| {
-                !plain(key).ends_with("-arg") || argument_name(other) == argument_name(value)
-            };
-            if !before.clone().any(|it| it == value || is_same_flag(it) && !is_withheld(it)) {
+            if !before.clone().any(|it| it == value || is_same_flag(key, it, value) && !is_withheld(it)) {
                 found.push(UpgradeOption {
                     k3s: new.k3s.version.clone(),
                     key: key.clone(),
@@ -94,6 +101,10 @@ pub(super) fn withhold_upgrade_options(
         }
     }
     Ok(())
+}
+
+fn is_same_flag(key: &str, one: &str, other: &str) -> bool {
+    !plain(key).ends_with("-arg") || argument_name(one) == argument_name(other)
 }
 
 fn is_older(one: &str, other: &str) -> bool {

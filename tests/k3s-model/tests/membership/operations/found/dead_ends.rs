@@ -190,3 +190,19 @@ fn an_install_falls_back_to_an_image_that_nodes_run() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_edit_that_upgrades_k3s_can_also_delete_a_fatal_argument() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(AddFatal(Harm::StopsK3s)),
+            AwaitProgress(6),
+            Ask(SaveBackup),
+            Ask(DeleteFatalValues),
+            Ask(UpgradeWithOption),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
