@@ -28,7 +28,7 @@ use crate::store::http_port::SavedHttpPort;
 use crate::store::rows::CommandRow;
 use crate::store::{StoreError, Tx, events};
 use muster_protocol::capability::Capability;
-use muster_protocol::etcd::{NodeSeen, ServerReport};
+use muster_protocol::etcd::{GateRecord, NodeSeen, ServerReport};
 use muster_protocol::grant::{Action, Command, Grant, Start};
 use muster_protocol::hello::{Answer, Hello, HighestSeen, Wait, wait};
 use muster_protocol::ids::{NodeName, Number, Role};
@@ -459,7 +459,8 @@ fn admitted_sync(
         step.handle(Event::UpdateFailed { node: name, system: failed.system })?;
     }
     step.follow_later_upgrade(name, request)?;
-    step.end_finished_reinstall(name, request)?;
+    let has_joined = request.server.as_ref().is_some_and(|it| it.record != GateRecord::Fresh);
+    step.end_finished_reinstall(name, request.installed, has_joined)?;
     step.end_restored_change(name, |change| request.installed < Some(change.fence))?;
     let results = &request.results;
     let reaches_server = request.status.evidence.balancer == Some(true);

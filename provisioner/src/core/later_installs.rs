@@ -174,6 +174,7 @@ impl Core {
         self.write(now, |step| {
             step.end_restored_change(&name, has_data)?;
             let marker = hello.marker.filter(|it| it.installed && it.cluster == step.cx.trust.cluster);
+            step.end_finished_reinstall(&name, marker.map(|it| it.order), false)?;
             marker.map_or(Ok(()), |it| step.end_uninformed_reinstall(&name, it.order))
         })
     }
@@ -214,18 +215,20 @@ impl Transaction<'_> {
         Ok(())
     }
 
-    /// Ends a reinstall from the backup that has been carried out since. It would take the new install out of the cluster.
+    /// Ends a reinstall from the backup that has been carried out since. It would remove or erase the new install.
     pub(super) fn end_finished_reinstall(
         &mut self,
         name: &NodeName,
-        request: &SyncRequest,
+        install: Option<Number>,
+        has_joined: bool,
     ) -> Result<(), StoreError> {
-        let Some(change) = self.cluster.record().change_of(name) else { return Ok(()) };
-        let has_joined = request.server.as_ref().is_some_and(|it| it.record != GateRecord::Fresh);
+        let Some((change, install)) = self.cluster.record().change_of(name).zip(install) else {
+            return Ok(());
+        };
         if matches!(change.work, Work::Replace { .. })
-            && request.installed > Some(change.fence)
-            && (has_joined || !change.waits_for_install())
+            && install > change.fence
             && change.fence.generation < generation(self.tx)?
+            && (has_joined || is_later_install(self.tx, name, install)?)
         {
             self.tx.delete(FORMER_HARDWARE, &former_hardware_key(name))?;
             events::note(

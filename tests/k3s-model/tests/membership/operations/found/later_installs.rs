@@ -157,3 +157,12 @@ fn a_reinstall_from_the_backup_does_not_remove_its_own_install() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_rename_from_the_backup_does_not_erase_its_own_install() {
+    check(
+        WITH_ADOPTED,
+        &[Ask(Rename(0)), Ask(SaveBackup), Wait(79), Suffer(PowerOff(0)), Ask(RestoreProvisioner), Wait(33)],
+    );
+}
