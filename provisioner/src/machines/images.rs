@@ -6,8 +6,8 @@ use crate::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
 use crate::cluster::versions::wanted;
 use crate::config::checked::{Config, MachineConfig, Os, archs_of};
 use crate::context::{Context, Now, OperatorId};
-use crate::store::artifacts::{self, Register, has_file, latest, newest_first};
-use crate::store::rows::{FailedUpdate, MACHINES};
+use crate::store::artifacts::{self, Register, latest, newest_first};
+use crate::store::rows::FailedUpdate;
 use crate::store::{Read, StoreError, events};
 use muster_protocol::ids::{Arch, Digest, NodeName};
 use muster_protocol::image::ImageIndex;
@@ -104,7 +104,7 @@ pub fn image_for_key(
     }))
 }
 
-/// The newest images, or if they have failed, the newest that a node has.
+/// The newest images that are not known to be bad.
 pub fn installable(view: &impl Read, arch: Arch) -> Result<Result<Image, Missing>, StoreError> {
     let last = match newest(view, arch)? {
         Ok(last) => last,
@@ -114,14 +114,8 @@ pub fn installable(view: &impl Read, arch: Arch) -> Result<Result<Image, Missing
     let Some(cause) = failed.iter().find(|failed| failed_updates::condemns(failed, id)) else {
         return Ok(Ok(last));
     };
-    let mut nodes = newest_first(view, ArtifactKind::NodeImage, arch)?;
-    let mut ukis = newest_first(view, ArtifactKind::Uki, arch)?;
-    // An image that no node has tried may have the same fault, and an install cannot roll back.
-    let markers = view.all(MACHINES, "")?.into_iter().filter_map(|(_, row)| row.marker);
-    let in_use: Vec<Digest> = markers.filter(|it| it.installed).flat_map(|it| [it.image, it.uki]).collect();
-    for rows in [&mut nodes, &mut ukis] {
-        rows.sort_by_key(|row| !in_use.iter().any(|digest| has_file(row, digest)));
-    }
+    let nodes = newest_first(view, ArtifactKind::NodeImage, arch)?;
+    let ukis = newest_first(view, ArtifactKind::Uki, arch)?;
     let none = || Missing::Failed { version: cause.version.clone(), node: cause.node.clone() };
     Ok(earlier(&nodes, &ukis, &last.loader, &failed).ok_or_else(none))
 }

@@ -174,25 +174,6 @@ fn the_third_server_gets_its_os_update_before_the_other_two() {
 
 #[test]
 #[ignore = "slow"]
-fn an_install_falls_back_to_an_image_that_nodes_run() {
-    check(
-        WITH_ADOPTED,
-        &[
-            Ask(UpdateOs { is_bad: true }),
-            Ask(UpdateOs { is_bad: true }),
-            Wait(31),
-            AwaitProgress(8),
-            Ask(UpdateOs { is_bad: false }),
-            Wait(38),
-            Suffer(PowerOff(0)),
-            Wait(37),
-            Ask(DeclareNewPc(0)),
-        ],
-    );
-}
-
-#[test]
-#[ignore = "slow"]
 fn an_edit_that_upgrades_k3s_can_also_delete_a_fatal_argument() {
     check(
         NEW_CLUSTER,
