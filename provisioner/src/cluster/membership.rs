@@ -6,7 +6,7 @@
 
 use super::change::{Next, Step, init, join, replace, upgrade};
 use super::decision::{Decision, Numbers};
-use super::evidence::{ClusterView, LastReport, Reports, old_store};
+use super::evidence::{ClusterView, LastReport, Reports, is_same, old_store};
 use super::maintenance::subject;
 use super::permit::Disruption;
 use super::phases::{JoinPhase, LeavePhase, Work};
@@ -46,6 +46,9 @@ pub fn decide(record: &Record, view: &ClusterView<'_>, numbers: &mut Numbers) ->
     if let Some(joins) = next.change.as_ref().filter(|change| matches!(change.work, Work::Join { .. })) {
         next.is_back(&joins.node.clone());
     }
+    for name in record.lost.iter().filter(|name| has_joined_again(record, view, name)) {
+        next.is_back(name);
+    }
     if let (Cluster::Up { .. }, Some(restore)) = (&next.cluster, &mut next.restore) {
         restore.order = None;
     }
@@ -55,7 +58,7 @@ pub fn decide(record: &Record, view: &ClusterView<'_>, numbers: &mut Numbers) ->
         }
     }
     ask_to_confirm_recovery(record, view, &mut decision);
-    keep_stopped(record, view, &mut decision);
+    keep_stopped(&next, view, &mut decision);
     let stopped = view.declared.iter().filter_map(|server| Some((&server.name, view.fresh(&server.name)?)));
     release(record, stopped, &mut decision);
     decision.commands.retain(|(to, action)| !is_pending(view, to, action));
@@ -104,6 +107,21 @@ pub fn decide_workers(
     decision.commands.retain(|(to, action)| !is_pending(view, to, action));
 }
 
+/// Whether the recovered cluster lists a server that counts as lost. That one had its grant before `muster cluster recovered`.
+fn has_joined_again(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> bool {
+    let Some(lost) = view.server(name.as_str()).filter(|_| record.change_of(name).is_none()) else {
+        return false;
+    };
+    view.declared.iter().filter(|it| !record.lost.contains(&it.name)).any(|server| {
+        let own = view.fresh(&server.name).and_then(|it| it.report.own.as_ref()).map(|own| &own.members);
+        // The joiner may see its new member before that server has reported it.
+        let probes =
+            view.fresh(name).into_iter().filter(|it| it.is_joining()).flat_map(|it| &it.report.outside);
+        let seen = probes.filter(|it| it.address == server.address).map(|it| &it.members);
+        own.into_iter().flatten().chain(seen.flatten()).flatten().any(|member| is_same(member, lost))
+    })
+}
+
 /// After a recovery from a lost quorum, servers with the old data could form the old cluster again. Their k3s stays stopped
 /// until they are reinstalled.
 fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision) {
@@ -119,7 +137,9 @@ fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision
             continue;
         }
         decision.wait(&server.name, Wait::HasOldData(server.name.clone()));
-        if !latest.held {
+        // A joiner without data may get its vote in the recovered cluster before it has stopped.
+        let may_join = latest.is_joining() && !latest.report.data.wal;
+        if !latest.held && !may_join {
             decision.commands.push((server.name.clone(), Action::StopK3s));
         }
     }

@@ -114,3 +114,9 @@ fn a_server_whose_install_the_backup_lacks_gets_no_trial_before_its_approval() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_needless_recovery_does_not_stop_a_server_that_joins() {
+    check(NEW_CLUSTER, &[AwaitProgress(7), Wait(13), Wait(15), Wait(3), Ask(Recovered(0))]);
+}
