@@ -630,3 +630,25 @@ fn a_removed_worker_with_a_pending_rename_can_be_replaced() {
 fn a_server_that_dies_before_its_demotion_gets_a_hint() {
     check(Shape::new(3, 1), &[Ask(SwapRoles(3, 2)), Ask(Node(Cancel, 3)), Suffer(DeadMachine(2))]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_unclaimed_order_does_not_install_an_image_that_has_failed_since() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Suffer(PowerOff(2)),
+            AwaitProgress(9),
+            Ask(Reinstall(3)),
+            Wait(3),
+            Suffer(EndAll),
+            Wait(1),
+            Ask(UpdateOs { is_bad: true }),
+            Ask(Edit { key: "registries/docker.io/username", place: 2, removes: false }),
+            AwaitProgress(10),
+            Suffer(PowerOff(3)),
+            AwaitProgress(7),
+            AwaitProgress(2),
+        ],
+    );
+}
