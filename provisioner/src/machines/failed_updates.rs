@@ -7,7 +7,7 @@ use crate::cluster::phases::Work;
 use crate::cluster::record::Record;
 use crate::context::Now;
 use crate::store::artifacts::{has_file, latest};
-use crate::store::rows::{FAILED_UPDATES, FailedUpdate, ORDERS, OrderState};
+use crate::store::rows::{FAILED_UPDATES, FailedUpdate, ORDERS, OrderState, PROVEN_SYSTEMS};
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::ids::{Digest, NodeName};
 use muster_protocol::keys::Fingerprint;
@@ -18,10 +18,27 @@ const KEY: &str = "failed-updates";
 /// The node writes these texts, so their number and length are limited.
 const KEPT_PER_NODE: usize = 4;
 const TEXT_CHARS: usize = 300;
+const PROVEN_KEY: &str = "proven-systems";
+const MAX_PROVEN: usize = 32;
 
 /// Oldest first.
 pub fn all(view: &impl Read) -> Result<Vec<FailedUpdate>, StoreError> {
     Ok(view.get(FAILED_UPDATES, KEY)?.unwrap_or_default())
+}
+
+/// The last systems with which a node has worked.
+pub fn list_proven(view: &impl Read) -> Result<Vec<SystemId>, StoreError> {
+    Ok(view.get(PROVEN_SYSTEMS, PROVEN_KEY)?.unwrap_or_default())
+}
+
+fn note_proven(tx: &mut Tx, system: SystemId) -> Result<(), StoreError> {
+    let mut proven = list_proven(tx)?;
+    if proven.contains(&system) {
+        return Ok(());
+    }
+    proven.insert(0, system);
+    proven.truncate(MAX_PROVEN);
+    tx.put(PROVEN_SYSTEMS, PROVEN_KEY, &proven)
 }
 
 /// Whether this system has everything that may have caused the failure.
@@ -61,6 +78,7 @@ pub fn note(
     let is_confirmed = systems.other.as_ref().is_some_and(|other| other.state == OtherState::Previous);
     if !systems.on_trial && (is_confirmed || status.state == State::Ready) {
         let works = systems.running.id;
+        note_proven(tx, works)?;
         list.retain(|failed| failed.node != *node || failed.system != works);
         let is_unproven = |part: &Digest| ![works.image, works.uki].contains(part);
         for failed in &mut list {

@@ -104,7 +104,7 @@ pub fn image_for_key(
     }))
 }
 
-/// The newest images that are not known to be bad.
+/// The newest images. If those have failed, the newest that have worked, or else any that are not known to be bad.
 pub fn installable(view: &impl Read, arch: Arch) -> Result<Result<Image, Missing>, StoreError> {
     let last = match newest(view, arch)? {
         Ok(last) => last,
@@ -114,8 +114,12 @@ pub fn installable(view: &impl Read, arch: Arch) -> Result<Result<Image, Missing
     let Some(cause) = failed.iter().find(|failed| failed_updates::condemns(failed, id)) else {
         return Ok(Ok(last));
     };
-    let nodes = newest_first(view, ArtifactKind::NodeImage, arch)?;
-    let ukis = newest_first(view, ArtifactKind::Uki, arch)?;
+    let mut nodes = newest_first(view, ArtifactKind::NodeImage, arch)?;
+    let mut ukis = newest_first(view, ArtifactKind::Uki, arch)?;
+    // An image that no node has tried may have the same fault.
+    let proven = failed_updates::list_proven(view)?;
+    nodes.sort_by_key(|row| !proven.iter().any(|it| artifacts::has_file(row, &it.image)));
+    ukis.sort_by_key(|row| !proven.iter().any(|it| artifacts::has_file(row, &it.uki)));
     let none = || Missing::Failed { version: cause.version.clone(), node: cause.node.clone() };
     Ok(earlier(&nodes, &ukis, &last.loader, &failed).ok_or_else(none))
 }

@@ -58,6 +58,8 @@ pub const EARLIER_CONFIGS: Table<Vec<String>> = Table::new("applied");
 pub const EARLIER_CONFIGS_KEY: &str = "earlier-configs";
 /// Key: `failed-updates`. It shares a table, because an older muster refuses a backup with a table that it does not know.
 pub const FAILED_UPDATES: Table<Vec<FailedUpdate>> = Table::new("applied");
+/// Key: `proven-systems`.
+pub const PROVEN_SYSTEMS: Table<Vec<SystemId>> = Table::new("applied");
 /// Key: [`data_disk_agent_key`]. The boot images whose agent mounts data disks. A row outlives its artifact, because a node
 /// can still roll back to that.
 pub const DATA_DISK_AGENTS: Table<bool> = Table::new("applied");

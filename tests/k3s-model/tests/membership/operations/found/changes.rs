@@ -652,3 +652,22 @@ fn an_unclaimed_order_does_not_install_an_image_that_has_failed_since() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_install_falls_back_to_an_image_that_has_worked() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Ask(UpdateOs { is_bad: true }),
+            Ask(UpdateOs { is_bad: true }),
+            Wait(31),
+            AwaitProgress(8),
+            Ask(UpdateOs { is_bad: false }),
+            Wait(38),
+            Suffer(PowerOff(0)),
+            Wait(37),
+            Ask(DeclareNewPc(0)),
+        ],
+    );
+}
