@@ -185,7 +185,7 @@ impl Controller {
                 unsaved.by_hand(record, format!("the cluster no longer waits for {node}"));
             }
             Request::Abandon(node) => {
-                let record = self.with_view(moment, |view| {
+                let mut record = self.with_view(moment, |view| {
                     // A server that waits in the installer with an empty disk sends no report.
                     let mut declared = view.declared.to_vec();
                     declared
@@ -202,6 +202,13 @@ impl Controller {
                         format!("the init on {node} was abandoned")
                     }
                 };
+                // The restore starts over, so whatever the abandoned attempt still makes is old data. One from a backup may have
+                // ended long ago.
+                if let Some(restore) =
+                    record.restore.as_mut().filter(|it| it.fence.generation == moment.newest.generation)
+                {
+                    restore.fence = unsaved.number();
+                }
                 // Its last report is from the lost disk, and would get it the lock again.
                 unsaved.next.servers.remove(node);
                 unsaved.by_hand(record, what);

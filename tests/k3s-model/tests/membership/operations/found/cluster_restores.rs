@@ -155,3 +155,12 @@ fn a_restore_that_began_after_the_backup_continues() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_abandoned_restore_starts_over_if_its_server_goes_on() {
+    check(
+        Shape { adopted: 1, ..Shape::new(1, 0) },
+        &[Ask(Upgrade), Wait(19), Ask(RestoreCluster), Wait(18), Ask(Abandon(0))],
+    );
+}
