@@ -8,7 +8,7 @@ use super::settings_trials::{
     delete_trial, edit_failures, list_failures, list_trials, list_unproven, pass_on_retry,
 };
 use crate::cluster::phases::UpgradePhase;
-use crate::cluster::record::{Cluster, Record};
+use crate::cluster::record::Record;
 use crate::cluster::subnet_move::may_move_servers;
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::rows::TriedSettings;
@@ -97,11 +97,7 @@ pub fn hold_current(tx: &mut Tx, old: &Config, new: &Config, record: &Record) ->
     // A store from a backup may not know of an install, or even of the cluster.
     let is_restored = generation(tx)? > 0 && old.missing_servers() == 0;
     // Without a cluster, there is nothing to keep running. Each agent still protects its own node.
-    if !matches!(record.cluster, Cluster::Up { .. })
-        && record.restore.is_none()
-        && list_failures(tx)?.is_empty()
-        && !is_restored
-    {
+    if !record.has_begun() && list_failures(tx)?.is_empty() && !is_restored {
         return Ok(());
     }
     for machine in &new.machines {

@@ -750,3 +750,22 @@ fn an_option_is_no_repair_because_a_server_is_still_starting() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_option_that_is_added_during_the_init_gets_a_trial() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(23),
+            Wait(5),
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(22),
+            Ask(AddFatal(Harm::StopsK3s)),
+            AwaitProgress(4),
+            AwaitProgress(5),
+            Ask(Node(NodeAction::Reinstall, 1)),
+            Wait(123),
+        ],
+    );
+}
