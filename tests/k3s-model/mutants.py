@@ -104,6 +104,7 @@ FAULTS = [
     ("an_abandoned_init_does.found", CLUSTER + "controller/requests.rs",
      "unsaved.next.servers.remove(node);", "if !FAULT { @ }"),
     ("is_about_to_stop.found", NODE + "run/round.rs", "self.permit_rounds == 0", "FAULT || @"),
+    ("the_report_of_a_worker.found", "provisioner/src/recovery/first_reports.rs", "== own.generation", "@ && !FAULT"),
     ("forwards_late.found", TRIAL + "mod.rs", "|| self.tries_only_gateway()", "@ && !FAULT"),
 ]
 

@@ -21,7 +21,7 @@ use crate::machines::pinned;
 use crate::machines::registries::{keep_login, logins_for};
 use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, SettingsRollout};
 use crate::machines::{failed_updates, reinstall, secrets};
-use crate::recovery::freeze::skip_used_numbers;
+use crate::recovery::freeze::{freeze_for_foreign_number, skip_used_numbers};
 use crate::status::live::SILENT_MS;
 use crate::status::observed::NEWER_AGENT;
 use crate::store::http_port::SavedHttpPort;
@@ -134,7 +134,11 @@ impl Core {
     }
 
     pub fn claim(&mut self, now: Now, from: &Requester, claim: &Claim) -> Result<ClaimAnswer, CoreError> {
-        self.alarms.note_request(from.fingerprint(), &HighestSeen::default());
+        self.alarms.first_reports.note_request(
+            &self.cx.store,
+            from.fingerprint(),
+            &HighestSeen::default(),
+        )?;
         if self.teardown_phase()?.is_some() {
             return Ok(ClaimAnswer::Refused { reason: IN_TEARDOWN.into() });
         }
@@ -189,7 +193,7 @@ impl Core {
         request: &SyncRequest,
     ) -> Result<SyncReply, CoreError> {
         self.watch_for_clone(now, from, &request.status)?;
-        self.alarms.note_request(from.fingerprint(), &request.seen);
+        self.alarms.first_reports.note_request(&self.cx.store, from.fingerprint(), &request.seen)?;
         if self.teardown_phase()?.is_some() {
             return Ok(self.sync_in_teardown(now, from, request)?);
         }
@@ -418,12 +422,12 @@ fn admitted_sync(
     step.alarms.compare_numbers(cx, tx, now, name, server, (&request.seen, request.installed))?;
     let is_worker = cx.config.machine(name).is_some_and(|machine| machine.role == Role::Worker);
     if (server || is_worker)
-        && let Some(heard) = step.alarms.take_foreign_number(requester.fingerprint())
+        && let Some(foreign) = step.alarms.first_reports.take_foreign_number(requester.fingerprint())
     {
         if server {
-            step.alarms.freeze_for_foreign_number(tx, now, name, heard)?;
+            freeze_for_foreign_number(tx, now, name, foreign)?;
         } else {
-            skip_used_numbers(cx, tx, heard)?;
+            skip_used_numbers(cx, tx, foreign.heard)?;
             renumber_statements(tx, name)?;
         }
     }

@@ -3,16 +3,17 @@
 //!
 //! Installed machines still boot, and their reports are taken.
 
+use super::first_reports::{FirstReports, ForeignNumber};
 use super::renumber::withdraw_unbegun_orders;
 use crate::context::{Context, Now, OperatorId};
-use crate::store::rows::{COUNTERS, CURRENT, FROZEN, FrozenRow, KEYS};
+use crate::store::rows::{COUNTERS, CURRENT, FROZEN, FrozenRow};
 use crate::store::{Read, StoreError, Tx, events, generation, highest};
 use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::hello::HighestSeen;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::{NodeName, Number};
-use muster_protocol::keys::Fingerprint;
-use std::collections::{BTreeMap, BTreeSet};
+
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// Nothing else brings back what the old copy does not know.
@@ -37,45 +38,12 @@ pub struct Alarms {
     /// Nodes that said that this store is an old copy, and were not believed, with the numbers that they have seen.
     warned: BTreeMap<NodeName, Number>,
     second: Option<(u64, IpAddr)>,
-    /// The store's highest number when this process started.
-    number_at_start: Number,
-    /// The keys that were admitted then, and have got no number from this process.
-    unanswered: BTreeSet<Fingerprint>,
-    /// Higher numbers in the first reports of those keys.
-    foreign_numbers: BTreeMap<Fingerprint, Number>,
+    pub first_reports: FirstReports,
 }
 
 impl Alarms {
     pub fn load(cx: &Context, view: &impl Read) -> Result<Self, StoreError> {
-        let unanswered = view.all(KEYS, "")?.into_iter().map(|(_, row)| row.key.fingerprint()).collect();
-        Ok(Self { number_at_start: highest(view, cx.online.number)?, unanswered, ..Self::default() })
-    }
-
-    /// Call this before a key gets a manifest, roster, grant or command.
-    pub fn note_request(&mut self, key: Fingerprint, seen: &HighestSeen) {
-        let heard = seen.manifest.max(seen.fence).max(seen.roster);
-        if self.unanswered.remove(&key) && heard > self.number_at_start {
-            self.foreign_numbers.insert(key, heard);
-        }
-    }
-
-    /// A number that this node cannot have from this store. The counter alone does not show that, because an old copy may
-    /// have given the same numbers again while the node was off.
-    pub fn take_foreign_number(&mut self, key: Fingerprint) -> Option<Number> {
-        self.foreign_numbers.remove(&key)
-    }
-
-    /// Call this when a server has reported such a number.
-    pub fn freeze_for_foreign_number(
-        &self,
-        tx: &mut Tx,
-        now: Now,
-        name: &NodeName,
-        heard: Number,
-    ) -> Result<(), StoreError> {
-        let is_known = tx.get(FROZEN, "frozen")?.is_some_and(|it| !it.thawed || it.from == name.as_str());
-        let is_thawed = generation(tx)? > self.number_at_start.generation;
-        if is_known || is_thawed { Ok(()) } else { freeze(tx, now, name, heard, self.number_at_start) }
+        Ok(Self { first_reports: FirstReports::load(cx, view)?, ..Self::default() })
     }
 
     /// A live provisioner of this cluster proved itself from there.
@@ -144,6 +112,18 @@ impl Alarms {
         }
         freeze(tx, now, name, heard, own)
     }
+}
+
+/// Call this when a server has reported such a number.
+pub fn freeze_for_foreign_number(
+    tx: &mut Tx,
+    now: Now,
+    name: &NodeName,
+    ForeignNumber { heard, own }: ForeignNumber,
+) -> Result<(), StoreError> {
+    let is_known = tx.get(FROZEN, "frozen")?.is_some_and(|it| !it.thawed || it.from == name.as_str());
+    let is_thawed = generation(tx)? > own.generation;
+    if is_known || is_thawed { Ok(()) } else { freeze(tx, now, name, heard, own) }
 }
 
 fn describe_claim(name: &NodeName, heard: Number, own: Number) -> String {

@@ -2,6 +2,8 @@
 
 /// The encrypted backup that all nodes keep, and how a new provisioner is made from it.
 pub mod backup;
+/// Finds numbers that a node cannot have from this store.
+pub mod first_reports;
 /// Stops installs and joins if the store is an old copy or a second provisioner runs.
 pub mod freeze;
 /// Gives new numbers to unfinished orders and changes after a restore.

@@ -60,6 +60,8 @@ pub const EARLIER_CONFIGS_KEY: &str = "earlier-configs";
 pub const FAILED_UPDATES: Table<Vec<FailedUpdate>> = Table::new("applied");
 /// Key: `proven-systems`.
 pub const PROVEN_SYSTEMS: Table<Vec<SystemId>> = Table::new("applied");
+/// Key: `unanswered-servers`.
+pub const UNANSWERED_SERVERS: Table<Vec<UnansweredServer>> = Table::new("applied");
 /// Key: [`data_disk_agent_key`]. The boot images whose agent mounts data disks. A row outlives its artifact, because a node
 /// can still roll back to that.
 pub const DATA_DISK_AGENTS: Table<bool> = Table::new("applied");
@@ -286,6 +288,14 @@ pub struct AppliedRow {
     /// `None`: the first start of `muster serve` took it from the file.
     #[serde(default)]
     pub by: Option<Fingerprint>,
+}
+
+/// A server that has got no number since a start of the provisioner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnansweredServer {
+    pub key: Fingerprint,
+    /// The store's highest number at that start. If the server has seen a higher one, the store is an old copy.
+    pub highest: Number,
 }
 
 /// An OS update that a node has booted and not confirmed.

@@ -265,6 +265,9 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
         replaces: vec!["old=1".into()],
     };
     growing("0.4.0/row-upgrade-options", 1, &vec![option]);
+    let server = UnansweredServer { key: manifest().key, highest: manifest().number };
+    growing("0.4.0/row-unanswered-servers", 1, &vec![server]);
+    growing("0.4.0/row-proven-systems", 1, &vec![SystemId { image: Digest([1; 32]), uki: Digest([2; 32]) }]);
     growing("0.4.0/row-settings-retry", 1, &manifest().number);
     growing("0.4.0/row-former-versions", 1, &manifest().versions());
     let former = FormerHardware { row: MachineRow::default(), config: "[cluster]\n".into() };

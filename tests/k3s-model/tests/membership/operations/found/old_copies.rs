@@ -1,6 +1,7 @@
 //! Faults of a store whose file was put back by hand.
 
 use super::*;
+use muster_protocol::condition::ConditionCode;
 
 #[test]
 #[ignore = "slow"]
@@ -135,5 +136,27 @@ fn an_entry_whose_new_machine_has_died_returns_to_the_old_one() {
     check(
         Shape::new(3, 0),
         &[Ask(Reinstall(1)), AwaitProgress(9), Ask(NewPc(1)), Ask(PutStoreBack), Suffer(DeadMachine(3))],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_old_copy_is_noticed_after_a_restart_that_follows_the_report_of_a_worker() {
+    let mut site = Site::install(Shape::new(1, 1));
+    let steps = [
+        Ask(AddArgument),
+        Wait(300),
+        Suffer(CutFromProvisioner(0)),
+        Ask(PutStoreBack),
+        Wait(10),
+        Suffer(RestartProvisioner),
+        Suffer(EndAll),
+        Wait(10),
+    ];
+    steps.into_iter().for_each(|step| site.take(step));
+    assert!(
+        site.service.status().unwrap().cluster.conditions.has(ConditionCode::Frozen),
+        "{}",
+        site.describe()
     );
 }
