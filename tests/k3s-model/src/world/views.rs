@@ -149,9 +149,9 @@ impl World {
         self.clusters.len()
     }
 
-    /// The members of the newest cluster, with or without a quorum.
-    pub fn newest_members(&self) -> impl Iterator<Item = &Member> {
-        self.clusters.last().into_iter().flat_map(|cluster| cluster.etcd.members())
+    /// The members of this cluster, counted from 1, with or without a quorum.
+    pub fn list_members(&self, cluster: usize) -> impl Iterator<Item = &Member> {
+        self.clusters[..cluster].last().into_iter().flat_map(|cluster| cluster.etcd.members())
     }
 
     /// The cluster whose data is on this disk, counted from 1, and its member unless that was removed.

@@ -61,6 +61,8 @@ pub(crate) struct Witness {
     split_since: Option<u64>,
     /// The provisioner went back to a backup from before the cluster.
     is_cluster_forgotten: bool,
+    /// Restored clusters that no disk and no store knows of any more.
+    vanished_clusters: BTreeSet<usize>,
     /// The machines that were about to stop then, and until when. To the backup, that is a fault.
     forgotten_stops: BTreeMap<usize, u64>,
     /// When a member was last healthy.
@@ -83,11 +85,36 @@ impl Site {
             || self.world.health(node.slot).is_some_and(|it| it.is_learner)
     }
 
-    /// Its member in the newest cluster, if that is a voter.
+    /// The cluster that counts, numbered from 1.
+    pub(super) fn find_current_cluster(&self) -> usize {
+        (1..=self.world.count_clusters())
+            .rfind(|it| !self.witness.vanished_clusters.contains(it))
+            .unwrap_or(0)
+    }
+
+    /// A restore of the cluster has not happened if the provisioner's backup lacks it, and every disk that knew of it is dead.
+    fn forget_traceless_restore(&mut self) {
+        let installs =
+            (0..self.machines.len()).filter_map(|at| self.installed_on(at)).map(|id| &self.nodes[id]);
+        let saved = self.service.record().restore.as_ref().map(|it| it.fence);
+        let last = installs.map(|it| it.local.restored).chain(saved).max().unwrap_or_default();
+        if last < self.owner.last_restore {
+            self.owner.last_restore = last;
+            let members = self
+                .nodes
+                .iter()
+                .filter(|it| it.local.restored > last && it.local.saved.fence > it.local.restored);
+            self.witness
+                .vanished_clusters
+                .extend(members.filter_map(|it| Some(self.world.membership(it.slot)?.0)));
+        }
+    }
+
+    /// Its member in the current cluster, if that is a voter.
     pub(super) fn find_voter(&self, node: &Node) -> Option<&Member> {
         let (cluster, member) = self.world.membership(node.slot)?;
         member.filter(|member| {
-            cluster == self.world.count_clusters() && !member.learner && !self.is_given_up(node)
+            cluster == self.find_current_cluster() && !member.learner && !self.is_given_up(node)
         })
     }
 
@@ -145,6 +172,9 @@ impl Site {
                 self.violate("a second cluster was made".into());
             }
         }
+        if self.owner.has_restored_provisioner {
+            self.forget_traceless_restore();
+        }
         for event in events {
             if let Event::Promoted { member } = event {
                 self.log(format!("{} is a voter", member.name.as_deref().unwrap_or_default()));
@@ -179,7 +209,7 @@ impl Site {
             // A recovery leaves a learner behind in the old cluster.
             let is_left_behind = self.world.health(node.slot).is_some()
                 && self.world.membership(node.slot).is_some_and(|(cluster, member)| {
-                    cluster < self.world.count_clusters() || member.is_none()
+                    cluster < self.find_current_cluster() || member.is_none()
                 });
             !is_left_behind
                 && self.is_joining(node)
@@ -240,7 +270,7 @@ impl Site {
         let address = before.and_then(|(_, holder)| self.service.config().machine(&holder)?.address);
         let is_half_joined =
             |it: &Member| it.learner && url_host(&it.peer_url).parse().ok() == address.map(|it| it.address);
-        if fence.is_none() && self.world.newest_members().any(is_half_joined) {
+        if fence.is_none() && self.world.list_members(self.find_current_cluster()).any(is_half_joined) {
             self.violate("the lock is released during a join".into());
         }
         let heard = self.nodes.iter().filter(|node| node.run.is_on && !self.owner.has_put_store_back);

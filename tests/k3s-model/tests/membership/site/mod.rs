@@ -239,7 +239,7 @@ impl Site {
     }
 
     pub(crate) fn count_voters(&self) -> usize {
-        self.world.newest_members().filter(|member| !member.learner).count()
+        self.world.list_members(self.find_current_cluster()).filter(|member| !member.learner).count()
     }
 
     pub(crate) fn has_cordons(&self) -> bool {

@@ -160,3 +160,21 @@ fn an_old_copy_is_noticed_after_a_restart_that_follows_the_report_of_a_worker() 
         site.describe()
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_earlier_cluster_counts_if_nothing_is_left_of_a_later_restore() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(RestoreCluster),
+            Wait(56),
+            Ask(RestoreCluster),
+            Wait(106),
+            Ask(RestoreCluster),
+            Wait(29),
+            Suffer(DeadDisk(0)),
+            Ask(PutStoreBack),
+        ],
+    );
+}

@@ -40,7 +40,7 @@ pub(super) struct Owner {
     pub(super) last_restore: Number,
     pub(super) has_put_store_back: bool,
     pub(super) has_confirmed_recovery: bool,
-    has_restored_provisioner: bool,
+    pub(super) has_restored_provisioner: bool,
     pub(super) has_destroyed_cluster: bool,
     /// Of the files that were applied last.
     pub(super) manifests_version: u16,
