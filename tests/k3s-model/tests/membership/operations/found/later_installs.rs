@@ -166,3 +166,20 @@ fn a_rename_from_the_backup_does_not_erase_its_own_install() {
         &[Ask(Rename(0)), Ask(SaveBackup), Wait(79), Suffer(PowerOff(0)), Ask(RestoreProvisioner), Wait(33)],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_unfinished_later_install_gets_no_order_from_the_backup() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(2),
+            Ask(SaveBackup),
+            Wait(303),
+            Ask(SwapRoles(0, 3)),
+            Wait(34),
+            Suffer(PowerOff(3)),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
