@@ -19,7 +19,7 @@ use crate::context::{Context, Now};
 use crate::store::operators::read_operators;
 use crate::store::rows::SETTINGS_RETRIES;
 use crate::store::rows::{CURRENT, CurrentRow, KEYS, KeyRow};
-use crate::store::{Read, StoreError, Tx};
+use crate::store::{Read, StoreError, Tx, generation};
 use muster_protocol::class::{Class, DmiRule, classify};
 use muster_protocol::hello::{Answer, Wait, wait};
 use muster_protocol::ids::{Arch, Digest, NodeName, Number};
@@ -114,10 +114,15 @@ pub fn draft_manifest(
     if staged != declared {
         let mut safe = staged.clone();
         drop_failed_values(view, &mut safe, &[&declared])?;
-        if safe != staged
-            && let Some(last) = read_last_manifest(cx, view, name)?
-        {
-            drop_failed_values(view, &mut staged, &[&declared, &StagedSettings::of(&last)])?;
+        if safe != staged {
+            // A manifest from a backup may have been followed by others.
+            let generation = generation(view)?;
+            match read_last_manifest(cx, view, name)?.filter(|it| it.number.generation == generation) {
+                Some(last) => {
+                    drop_failed_values(view, &mut staged, &[&declared, &StagedSettings::of(&last)])?
+                }
+                None => staged = safe,
+            }
         }
     }
     Ok(Ok(Manifest {

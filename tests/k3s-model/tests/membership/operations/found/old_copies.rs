@@ -178,3 +178,22 @@ fn an_earlier_cluster_counts_if_nothing_is_left_of_a_later_restore() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_node_whose_manifest_the_store_lacks_gets_no_deleted_fatal_value() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(AddFatal(Harm::CutsNetwork)),
+            Suffer(PowerOff(1)),
+            Wait(6),
+            Ask(SaveBackup),
+            AwaitProgress(4),
+            Suffer(Blackout { switch_s: 240, has_links: false }),
+            Wait(22),
+            Ask(PutStoreBack),
+            AwaitProgress(8),
+        ],
+    );
+}
