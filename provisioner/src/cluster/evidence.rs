@@ -283,7 +283,9 @@ fn no_list(view: &ClusterView<'_>) -> Wait {
         return Wait::NoReports;
     }
     let mut recent = view.reports.values().filter(|it| view.now_ms.saturating_sub(it.at_ms) < LOST_MS);
-    if view.now_ms >= LOST_MS && recent.all(|it| it.report.data.is_empty() && it.report.own.is_none()) {
+    // A learner cannot be recovered.
+    let lacks_data = |it: &ServerReport| it.own.as_ref().map_or(it.data.is_empty(), |own| own.learner);
+    if view.now_ms >= LOST_MS && recent.all(|it| lacks_data(&it.report)) {
         return Wait::NoData;
     }
     match fresh.any(|latest| latest.report.own.as_ref().is_some_and(|own| own.leader.is_some())) {

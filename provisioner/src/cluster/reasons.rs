@@ -83,7 +83,7 @@ reasons! {
         QuorumLost => "etcd has had no quorum for five minutes"
             => "start the other servers; if they are permanently lost, run muster-agent recover on a surviving server";
         NoReports => "no server has reported for 5 s" => "check that they are powered on and that the network is up{NEW_ROUTER_HINT}";
-        NoData => "no server that reports has the cluster's data"
+        NoData => "no server that reports has the cluster's data and a vote"
             => "start the other servers; only if the disks of all servers are lost, muster cluster restore --recovery-key FILE; if there is no snapshot either, muster cluster init --abandon NAME";
         NoMemberList => "etcd lists no members at the moment" => "wait a minute";
         NoLeader => "etcd has no leader at the moment" => "wait a minute, and power on any servers that are off";

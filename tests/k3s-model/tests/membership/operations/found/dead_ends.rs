@@ -187,3 +187,9 @@ fn an_edit_that_upgrades_k3s_can_also_delete_a_fatal_argument() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_learner_that_has_lost_its_only_voter_gets_a_hint() {
+    check(NEW_CLUSTER, &[AwaitProgress(5), Wait(33), Suffer(MoveDisk(4)), Suffer(DeadMachine(4))]);
+}
