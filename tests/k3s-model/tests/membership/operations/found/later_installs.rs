@@ -183,3 +183,20 @@ fn an_unfinished_later_install_gets_no_order_from_the_backup() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_k3s_of_an_install_that_the_backup_lacks_is_not_guessed() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(SaveBackup),
+            Wait(156),
+            Ask(Upgrade),
+            Ask(RestoreProvisioner),
+            Suffer(PowerCycle(0)),
+            AwaitProgress(10),
+            Ask(AddArgument),
+        ],
+    );
+}
