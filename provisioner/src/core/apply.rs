@@ -313,7 +313,11 @@ pub(super) fn save_config(
     let moment = step.moment()?;
     note_upgrade_options(step.tx, &step.cx.config, new, step.cluster.record(), |name| {
         let k3s = step.observed.status(name).and_then(|status| status.evidence.k3s.as_ref());
-        k3s.is_some_and(|k3s| k3s.unit == "activating") && step.cluster.has_failed(&moment, name)
+        // A k3s that waits for the quorum has accepted its options.
+        let own = step.cluster.servers().get(name).and_then(|latest| latest.report.own.as_ref());
+        own.is_none_or(|own| own.healthy)
+            && k3s.is_some_and(|k3s| k3s.unit == "activating")
+            && step.cluster.has_failed(&moment, name)
     })?;
     for name in dropped {
         keys::forget(step.tx, name)?;

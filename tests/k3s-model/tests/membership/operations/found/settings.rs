@@ -769,3 +769,23 @@ fn an_option_that_is_added_during_the_init_gets_a_trial() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_server_without_a_quorum_does_not_release_new_flags_to_the_old_k3s() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(Rename(0)),
+            Wait(21),
+            AwaitProgress(8),
+            Ask(UpgradeWithOption),
+            Suffer(Split(237)),
+            Ask(RestoreProvisioner),
+            Ask(Upgrade),
+            AwaitProgress(3),
+            Suffer(Split(164)),
+            Wait(20),
+        ],
+    );
+}
