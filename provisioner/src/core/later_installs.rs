@@ -16,6 +16,7 @@ use crate::config::identity::{IdentityChange, NodeIdentity};
 use crate::context::{Now, Requester};
 use crate::machines::identity::{note_former_install, rename_rows};
 use crate::machines::images::files;
+use crate::machines::keys::LaterProgress;
 use crate::machines::known::{machine_row, name_of, update};
 use crate::machines::manifest::read_last_manifest;
 use crate::machines::orders::newest_install;
@@ -69,11 +70,13 @@ impl Core {
         if admitted.is_none() {
             later.keys.retain(|_, key| *key != from.fingerprint());
             if is_later()? {
-                later.keys.insert(name.clone(), from.fingerprint());
-                match status.evidence.k3s.as_ref().is_some_and(|k3s| k3s.unit == "active") {
-                    true => later.active.insert(name.clone()),
-                    false => later.active.remove(&name),
+                let progress = match (&status.evidence.k3s, &request.server) {
+                    (Some(k3s), _) if k3s.unit == "active" => LaterProgress::Active,
+                    (_, Some(server)) if server.data.is_empty() => LaterProgress::BlankServer,
+                    _ => LaterProgress::Starting,
                 };
+                later.keys.insert(name.clone(), from.fingerprint());
+                later.progress.insert(name.clone(), progress);
                 self.observed.note_name(from.fingerprint(), &name);
             }
             return Ok(());

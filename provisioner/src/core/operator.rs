@@ -126,12 +126,10 @@ impl Core {
             {
                 keys::note_picked(step.tx, now, requester, name, (*mac, found.class))?;
             }
-            let later = &step.observed.later_installs;
-            let is_later = later.keys.get(name) == Some(&key);
-            let has_joined = is_later && later.active.contains(name);
-            keys::may_replace(step.tx, step.cluster, &step.moment()?, name, key, replace, has_joined)?;
+            let later = step.observed.later_installs.find_progress(name, key);
+            keys::may_replace(step.tx, step.cluster, &step.moment()?, name, key, replace, later)?;
             // A reinstall was confirmed for the other machine's disk, not for this install.
-            if is_later {
+            if later.is_some() {
                 update(step.tx, name, |row| row.former_install = None)?;
                 if step
                     .cluster

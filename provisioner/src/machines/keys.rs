@@ -183,8 +183,18 @@ pub fn readmit(tx: &mut Tx, name: &NodeName, former: MachineRow) -> Result<bool,
     tx.put(MACHINES, name.as_str(), &former).map(|()| true)
 }
 
-/// Checks that this key may take the place of an installed machine's key. `replace` is `--replace-key`. With `has_joined`, its
-/// machine already runs as this node.
+/// How far an install that the backup lacks has come, by its own word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LaterProgress {
+    /// It has no data of etcd.
+    BlankServer,
+    Starting,
+    /// Its k3s runs, so the cluster has accepted its node password.
+    Active,
+}
+
+/// Checks that this key may take the place of an installed machine's key. `replace` is `--replace-key`. With `later`, its
+/// machine was installed as this node after the backup.
 pub fn may_replace(
     view: &impl Read,
     cluster: &Controller,
@@ -192,7 +202,7 @@ pub fn may_replace(
     name: &NodeName,
     key: Fingerprint,
     replace: bool,
-    has_joined: bool,
+    later: Option<LaterProgress>,
 ) -> Result<(), MachineError> {
     let new_disk = take_over(declared(moment.config, name)?, key);
     let row = machine_row(view, name)?;
@@ -204,12 +214,14 @@ pub fn may_replace(
         let nodes = reachable::helper(view, None).map(|(_, nodes)| nodes);
         nodes.is_some_and(|nodes| nodes.iter().any(|seen| seen.name == *name && !seen.ready))
     });
-    if is_up && has_old_node && !has_joined {
+    if is_up && has_old_node && later != Some(LaterProgress::Active) {
         return Err(MachineError::OldNode { name: name.clone(), hint: new_disk });
     }
-    // The old machine would be retired, and restart without a permit.
+    // The old machine would be retired, and restart without a permit. Its etcd may fail only because both have one address.
+    let is_blank_server = later == Some(LaterProgress::BlankServer);
     if cluster.with_view(moment, |view| {
-        view.fresh(name).is_some_and(|it| it.report.own.as_ref().is_some_and(|own| own.healthy))
+        view.fresh(name)
+            .is_some_and(|it| it.report.own.as_ref().is_some_and(|own| own.healthy || is_blank_server))
     }) {
         return Err(MachineError::StillVotes(name.clone()));
     }

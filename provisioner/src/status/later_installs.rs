@@ -3,10 +3,11 @@
 use crate::config::checked::Config;
 use crate::config::held_identities::find_linked_identity_changes;
 use crate::config::identity::{IdentityChange, NodeIdentity};
+use crate::machines::keys::LaterProgress;
 use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::keys::Fingerprint;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 /// It has only declared names.
@@ -16,8 +17,8 @@ pub struct LaterInstalls {
     pub identities: BTreeMap<NodeName, LaterIdentity>,
     /// Keys that are not admitted, and run as this node.
     pub keys: BTreeMap<NodeName, Fingerprint>,
-    /// The names whose machine with such a key has an active k3s. So the cluster has accepted its node password.
-    pub active: BTreeSet<NodeName>,
+    /// That of the machines with those keys.
+    pub progress: BTreeMap<NodeName, LaterProgress>,
 }
 
 pub struct LaterIdentity {
@@ -55,6 +56,11 @@ impl LaterInstalls {
     /// As `find_identity_changes`. A node that was renamed and replaced shares no MAC address with its old entry.
     pub fn find_changes(&self, old: &Config, new: &Config) -> Vec<IdentityChange> {
         find_linked_identity_changes(old, new, |was| self.identities.get(was).map(|later| &later.name))
+    }
+
+    /// `None` unless this key belongs to a later install of this node.
+    pub fn find_progress(&self, name: &NodeName, key: Fingerprint) -> Option<LaterProgress> {
+        self.progress.get(name).copied().filter(|_| self.keys.get(name) == Some(&key))
     }
 
     /// Whether the reinstall that this change needs has happened already.

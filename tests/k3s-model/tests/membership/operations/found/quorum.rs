@@ -120,3 +120,23 @@ fn a_server_whose_install_the_backup_lacks_gets_no_trial_before_its_approval() {
 fn a_needless_recovery_does_not_stop_a_server_that_joins() {
     check(NEW_CLUSTER, &[AwaitProgress(7), Wait(13), Wait(15), Wait(3), Ask(Recovered(0))]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_blank_later_install_does_not_take_the_name_of_a_running_member() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(PowerOff(0)),
+            Wait(26),
+            Ask(NewPc(0)),
+            Wait(45),
+            Ask(RestoreProvisioner),
+            Suffer(EndAll),
+            Suffer(PowerOff(3)),
+            Wait(39),
+            Ask(Reinstall(1)),
+            Wait(21),
+        ],
+    );
+}
