@@ -145,6 +145,7 @@ impl Core {
             || config.held_identity(name).is_some()
             || self.cluster.record().change_of(name).is_some()
             || is_promoted
+            || self.alarms.frozen(&self.cx.store.view()?, now)?.is_some()
         {
             return Ok(());
         }
@@ -251,8 +252,8 @@ impl Transaction<'_> {
     fn end_uninformed_reinstall(&mut self, name: &NodeName, install: Number) -> Result<(), StoreError> {
         // The operator has then chosen this very machine for the reinstall.
         let is_just_admitted = machine_row(self.tx, name)?
-            .admitted
-            .is_some_and(|key| self.now.unix_ms.saturating_sub(key.at_unix_ms) < self.now.mono_ms);
+            .key()
+            .is_some_and(|key| !self.alarms.first_reports.was_admitted_at_start(key));
         let change = self.cluster.record().change_of(name);
         if change.is_some_and(|it| matches!(it.work, Work::Replace { .. }) && install < it.fence)
             && self.observed.live(name).is_none()

@@ -22,6 +22,7 @@ pub struct ForeignNumber {
 
 #[derive(Debug, Default)]
 pub struct FirstReports {
+    keys_at_start: BTreeSet<Fingerprint>,
     /// The keys that have got no number from this process, with the highest that each can have from this store.
     unanswered: BTreeMap<Fingerprint, Number>,
     /// Their entries are saved, because the provisioner may restart again before they report.
@@ -34,6 +35,7 @@ impl FirstReports {
         let own = highest(view, cx.online.number)?;
         let keys = view.all(KEYS, "")?.into_iter();
         let mut unanswered: BTreeMap<_, _> = keys.map(|(_, row)| (row.key.fingerprint(), own)).collect();
+        let keys_at_start = unanswered.keys().copied().collect();
         // A thaw or a restore has settled those of earlier generations.
         let saved = view.get(UNANSWERED_SERVERS, KEY)?.into_iter().flatten();
         unanswered.extend(
@@ -43,7 +45,7 @@ impl FirstReports {
         for server in cx.config.servers() {
             servers.extend(machine_row(view, &server.name)?.key());
         }
-        Ok(Self { unanswered, servers, ..Self::default() })
+        Ok(Self { keys_at_start, unanswered, servers, ..Self::default() })
     }
 
     /// Call this before a key gets a manifest, roster, grant or command.
@@ -66,6 +68,10 @@ impl FirstReports {
             self.foreign_numbers.insert(key, ForeignNumber { heard, own });
         }
         Ok(())
+    }
+
+    pub fn was_admitted_at_start(&self, key: Fingerprint) -> bool {
+        self.keys_at_start.contains(&key)
     }
 
     pub fn take_foreign_number(&mut self, key: Fingerprint) -> Option<ForeignNumber> {
