@@ -200,3 +200,19 @@ fn the_k3s_of_an_install_that_the_backup_lacks_is_not_guessed() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_replacement_that_has_joined_is_approved_after_its_reinstall_was_unlocked() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Ask(NewPc(2)),
+            AwaitProgress(5),
+            Ask(SaveBackup),
+            AwaitProgress(8),
+            Ask(RestoreProvisioner),
+            Ask(Unlock),
+        ],
+    );
+}

@@ -207,7 +207,16 @@ impl Site {
                 Request::Reinstall(place?)
             }
             ["node", "approve", name, key, "--replace-key", ..] => {
-                let key = key.parse().ok().filter(|key| self.is_in_own_file(*key))?;
+                let key = key.parse().ok()?;
+                if !self.is_in_own_file(key) {
+                    // A cancel has put the earlier machine back into the file, but this one has joined.
+                    let (place, at) =
+                        (place?, self.list_survivors().iter().find(|it| it.key.fingerprint() == key)?.at);
+                    self.apply(|file| {
+                        file.set_toml(&format!("machine/{place}/mac"), &format!("['{}']", mac(at)))
+                    })
+                    .ok()?;
+                }
                 return Some(self.ask_at(routes::APPROVE, name, &Approve { key, replace: true }));
             }
             ["node", "approve", ..] => Request::Approve(place?),
