@@ -55,9 +55,9 @@ fn read_number(name: &str, default: u64) -> u64 {
 }
 
 /// Plays these steps. If they break an invariant, returns the fewest that do, and what has happened.
-fn find_failure(seed: u64, cluster: &Site, steps: Vec<Step>) -> Option<String> {
+fn find_failure(cluster: &Site, steps: Vec<Step>) -> Option<String> {
     let run = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| play(cluster, &steps)));
-    let site = run.unwrap_or_else(|_| panic!("seed {seed} panics with {:?}: {steps:?}", cluster.shape));
+    let Ok(site) = run else { return Some(format!("{:?}\n{steps:?}\nit panics\n", cluster.shape)) };
     let broken = verdict(&site)?;
     if std::env::var("MUSTER_SHRINK").as_deref() == Ok("no") {
         return Some(format!("{:?}\n{}\n", cluster.shape, site.describe()));
@@ -70,7 +70,7 @@ fn find_failure(seed: u64, cluster: &Site, steps: Vec<Step>) -> Option<String> {
 pub(super) fn check_variations(cluster: &Site, steps: &[Step]) {
     let first = read_number("MUSTER_FIRST_SEED", 0);
     for seed in first..first + read_number("MUSTER_VARIATIONS", 0) {
-        if let Some(failure) = find_failure(seed, cluster, vary_steps(seed, cluster.shape.places(), steps)) {
+        if let Some(failure) = find_failure(cluster, vary_steps(seed, cluster.shape.places(), steps)) {
             panic!("seed {seed} fails, as a variation: {failure}");
         }
     }
@@ -90,7 +90,7 @@ fn check_seeds(seeds: impl Iterator<Item = u64>) {
         }
         runs += 1;
         requests += steps.iter().filter(|step| matches!(step, Step::Ask(_))).count();
-        let Some(failure) = find_failure(seed, cluster, steps) else { continue };
+        let Some(failure) = find_failure(cluster, steps) else { continue };
         println!("seed {seed} fails, in run {runs}: {failure}");
         failed.push(seed);
         if failed.len() as u64 == read_number("MUSTER_FAILURES", 1) {

@@ -135,6 +135,8 @@ impl Site {
                 let at = self.add_machine(has_data);
                 self.apply(|file| file.add_entry(at, "worker"))
             }
+            // Every step is about some entry.
+            Request::DeleteLastEntry if places == 1 => Err("it is the only entry".into()),
             Request::DeleteLastEntry => self.apply(|file| file.delete_entry(places - 1)),
             Request::Adopt(place) => self.adopt(place),
             Request::Approve(place) => self.ask_at(
