@@ -320,7 +320,7 @@ pub(super) fn save_config(
             && step.cluster.has_failed(&moment, name)
     })?;
     for name in dropped {
-        keys::forget(step.tx, name)?;
+        keys::forget_undeclared(step.tx, name)?;
         // Its last report must not count if the name is declared again.
         step.handle(Event::NewKey(name))?;
     }

@@ -16,7 +16,7 @@ use crate::store::rows::{
     AdmissionMethod, AdmittedKey, ERASURES, HELD_SETTINGS, KEYS, KeyRow, MACHINES, MachineRow, ORDERS,
     OrderState, PendingKey, WINDOW, erasure_key, number_key,
 };
-use crate::store::{Read, StoreError, Tx, events};
+use crate::store::{Read, StoreError, Tx, events, generation};
 use muster_protocol::class::{Class, classify};
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::{Mac, NodeName, Role};
@@ -303,6 +303,20 @@ pub fn forget(tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
     (row.adopted, row.moved_to) = (false, None);
     tx.delete(HELD_SETTINGS, &held_key(name))?;
     tx.put(MACHINES, name.as_str(), &row)
+}
+
+/// Forgets a machine whose entry is gone, and that has never been in the cluster as far as the store knows.
+pub fn forget_undeclared(tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
+    let unfinished = orders::newest_order(tx, name)?.filter(|row| row.state.is_open());
+    forget(tx, name)?;
+    // It may have been installed and have joined since the backup. These rows would say that it was removed.
+    if let Some(row) = unfinished
+        && row.order.number.generation < generation(tx)?
+    {
+        tx.delete(ORDERS, &number_key(row.order.number))?;
+        tx.delete(MACHINES, name.as_str())?;
+    }
+    Ok(())
 }
 
 /// Whether this machine counts as a server. A hello in an admission window is not enough for that: an operator must have

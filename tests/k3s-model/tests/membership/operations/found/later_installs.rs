@@ -216,3 +216,12 @@ fn a_replacement_that_has_joined_is_approved_after_its_reinstall_was_unlocked() 
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_rename_does_not_count_an_install_that_ended_after_the_backup_as_removed() {
+    check(
+        NEW_CLUSTER,
+        &[Ask(SaveBackup), Wait(19), AwaitProgress(6), Ask(Rename(3)), Ask(RestoreProvisioner)],
+    );
+}
