@@ -463,8 +463,8 @@ fn admitted_sync(
         step.handle(Event::UpdateFailed { node: name, system: failed.system })?;
     }
     step.follow_later_upgrade(name, request)?;
-    let has_joined = request.server.as_ref().is_some_and(|it| it.record != GateRecord::Fresh);
-    step.end_finished_reinstall(name, request.installed, has_joined)?;
+    let gate = request.server.as_ref().map_or(&GateRecord::Fresh, |it| &it.record);
+    step.end_finished_reinstall(name, request.installed, gate)?;
     step.end_restored_change(name, |change| request.installed < Some(change.fence))?;
     let results = &request.results;
     let reaches_server = request.status.evidence.balancer == Some(true);

@@ -178,7 +178,7 @@ impl Core {
         self.write(now, |step| {
             step.end_restored_change(&name, has_data)?;
             let marker = hello.marker.filter(|it| it.installed && it.cluster == step.cx.trust.cluster);
-            step.end_finished_reinstall(&name, marker.map(|it| it.order), false)?;
+            step.end_finished_reinstall(&name, marker.map(|it| it.order), &GateRecord::Fresh)?;
             marker.map_or(Ok(()), |it| step.end_uninformed_reinstall(&name, it.order))
         })
     }
@@ -224,7 +224,7 @@ impl Transaction<'_> {
         &mut self,
         name: &NodeName,
         install: Option<Number>,
-        has_joined: bool,
+        gate: &GateRecord,
     ) -> Result<(), StoreError> {
         let Some((change, install)) = self.cluster.record().change_of(name).zip(install) else {
             return Ok(());
@@ -232,7 +232,7 @@ impl Transaction<'_> {
         if matches!(change.work, Work::Replace { .. })
             && install > change.fence
             && change.fence.generation < generation(self.tx)?
-            && (has_joined || is_later_install(self.tx, name, install)?)
+            && (*gate != GateRecord::Fresh || is_later_install(self.tx, name, install)?)
         {
             self.tx.delete(FORMER_HARDWARE, &former_hardware_key(name))?;
             events::note(
@@ -242,7 +242,10 @@ impl Transaction<'_> {
                 "its reinstall was finished after the backup",
                 None,
             )?;
-            self.handle(Event::ChangeObsolete(name))?;
+            let is_joining = matches!(gate, GateRecord::Joining { .. })
+                && self.cx.config.servers().any(|it| it.name == *name)
+                && !self.observed.later_installs.identities.contains_key(name);
+            self.handle(if is_joining { Event::JoinFound(name) } else { Event::ChangeObsolete(name) })?;
         }
         Ok(())
     }

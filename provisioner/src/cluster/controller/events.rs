@@ -63,6 +63,8 @@ pub enum Event<'a> {
     Configured { new: &'a Config, force: bool },
     /// This node already has the versions or the identity that the configuration declares, or its change is from a backup.
     ChangeObsolete(&'a NodeName),
+    /// This server's reinstall is from a backup, and its new install is already joining.
+    JoinFound(&'a NodeName),
     /// This node has rolled back an OS update. Its change may have ended before, for the repair of another server.
     UpdateFailed { node: &'a NodeName, system: SystemId },
     /// This server has got the permit to restart k3s by itself.
@@ -152,6 +154,11 @@ impl Controller {
                 labels::note_dropped(record, &all(moment.config), &all(new));
             }
             Event::ChangeObsolete(node) => drop(unsaved.end_change(moment, node)),
+            Event::JoinFound(node) => {
+                unsaved.end_change(moment, node);
+                let join = unsaved.change(node, Work::JOIN);
+                unsaved.next.record.change.get_or_insert(join);
+            }
             Event::UpdateFailed { node, system } => {
                 system::note_failure(&mut unsaved.next.record, node, system)
             }

@@ -225,3 +225,21 @@ fn a_rename_does_not_count_an_install_that_ended_after_the_backup_as_removed() {
         &[Ask(SaveBackup), Wait(19), AwaitProgress(6), Ask(Rename(3)), Ask(RestoreProvisioner)],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_reinstall_from_the_backup_passes_its_lock_to_the_join() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Ask(Reinstall(1)),
+            Wait(2),
+            Wait(14),
+            Wait(13),
+            Ask(SaveBackup),
+            AwaitProgress(3),
+            Wait(27),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
