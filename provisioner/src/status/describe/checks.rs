@@ -11,6 +11,7 @@ use crate::cluster::reasons::Refusal;
 use crate::config::checked::{MachineConfig, Os};
 use crate::context::Now;
 use crate::machines::admission::take_over;
+use crate::machines::keys::LaterProgress;
 use crate::machines::keys::is_server;
 use crate::machines::orders::may_write_disk;
 use crate::machines::reinstall::find_blocking_partitions;
@@ -203,7 +204,14 @@ impl Sources<'_> {
         if let Some(key) = claimants.min_by_key(|key| later.keys.get(name) != Some(key)) {
             let message = format!("another machine claims this name with key {key}");
             let command = later.find_approval(name, key).unwrap_or_else(|| take_over(machine, key));
-            let hint = format!("if it is the replacement, {command}");
+            let runs_etcd = self.observed.recent_status(name, now, SILENT_MS).is_some()
+                && self.cluster.servers().get(name).is_some_and(|it| it.report.own.is_some());
+            let hint = match later.find_progress(name, key) {
+                Some(LaterProgress::BlankServer) if runs_etcd => {
+                    "turn that machine off, and declare the MAC address of this one, which runs etcd".into()
+                }
+                Some(_) | None => format!("if it is the replacement, {command}"),
+            };
             found.add(ConditionCode::NameClaimed.because(message).with_hint(hint));
         }
         let running = self.observed.recent_status(name, now, SILENT_MS);

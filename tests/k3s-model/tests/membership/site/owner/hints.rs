@@ -80,6 +80,11 @@ impl Site {
                 .collect::<Vec<_>>()
                 .into_iter()
                 .for_each(|at| self.switch_off(at));
+        } else if says("turn that machine off") {
+            let key = self.service.row(&self.name(named?)).key()?;
+            let at = (0..self.machines.len()).find(|at| self.read_screen(*at) == key)?;
+            self.declare_mac(named?, at).ok()?;
+            return self.take_choice(place, "turn it off", depth);
         } else if says("power it off") {
             let (name, holder) = (self.name(named?), self.holder(named?));
             let address = self.entry(named?).address.map(|it| it.address);
@@ -172,6 +177,10 @@ impl Site {
         self.apply(|file| *file = edited).or_else(|refusal| own.unwrap_or(Err(refusal)))
     }
 
+    pub(super) fn declare_mac(&mut self, place: usize, at: usize) -> Result<(), String> {
+        self.apply(|file| file.set_toml(&format!("machine/{place}/mac"), &format!("['{}']", mac(at))))
+    }
+
     fn is_change_young(&self, place: Option<usize>) -> bool {
         let record = self.service.record();
         let change = place.and_then(|place| record.change_of(&self.name(place))).or(record.change.as_ref());
@@ -182,8 +191,7 @@ impl Site {
     fn admit_another_machine(&mut self, place: usize) -> Followed {
         if self.machines[self.holder(place)].is_dead {
             let (at, _) = self.take_spare(place).ok()?;
-            self.apply(|file| file.set_toml(&format!("machine/{place}/mac"), &format!("['{}']", mac(at))))
-                .ok()?;
+            self.declare_mac(place, at).ok()?;
             self.run_for(15);
         }
         let (name, key) = (self.name(place), self.read_screen(self.holder(place)));
@@ -212,10 +220,7 @@ impl Site {
                     // A cancel has put the earlier machine back into the file, but this one has joined.
                     let (place, at) =
                         (place?, self.list_survivors().iter().find(|it| it.key.fingerprint() == key)?.at);
-                    self.apply(|file| {
-                        file.set_toml(&format!("machine/{place}/mac"), &format!("['{}']", mac(at)))
-                    })
-                    .ok()?;
+                    self.declare_mac(place, at).ok()?;
                 }
                 return Some(self.ask_at(routes::APPROVE, name, &Approve { key, replace: true }));
             }

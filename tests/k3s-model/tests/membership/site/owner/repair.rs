@@ -6,7 +6,7 @@ use super::hints::{Hint, list_hints};
 use super::requests::Request;
 use crate::site::Site;
 use crate::site::faults::Fault;
-use crate::site::machine::{Contents, mac};
+use crate::site::machine::Contents;
 use crate::site::node::FATAL;
 use muster::api::node::NodeAction;
 use muster::api::status::{ClusterStatus, MachineState};
@@ -136,9 +136,7 @@ impl Site {
             if let Some(at) = running.map(|node| node.at)
                 && self.machines[self.holder(place)].is_dead
             {
-                let _refused = self.apply(|file| {
-                    file.set_toml(&format!("machine/{place}/mac"), &format!("['{}']", mac(at)))
-                });
+                let _refused = self.declare_mac(place, at);
             }
         }
     }
