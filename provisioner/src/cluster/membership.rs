@@ -137,9 +137,7 @@ fn keep_stopped(record: &Record, view: &ClusterView<'_>, decision: &mut Decision
             continue;
         }
         decision.wait(&server.name, Wait::HasOldData(server.name.clone()));
-        // A joiner without data may get its vote in the recovered cluster before it has stopped.
-        let may_join = latest.is_joining() && !latest.report.data.wal;
-        if !latest.held && !may_join {
+        if !latest.held {
             decision.commands.push((server.name.clone(), Action::StopK3s));
         }
     }

@@ -1,6 +1,7 @@
 //! Repairs of the cluster that only an operator may order: the commands of `muster cluster`.
 
 use super::change::init::blank;
+use super::disruption::is_stuck;
 use super::evidence::DeclaredServer;
 use super::evidence::{ClusterView, SILENT_MS, check_is_server, is_same};
 use super::reasons::{NotBlank, Refusal};
@@ -98,9 +99,17 @@ pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Re
     if let Some(other) = other_quorum(view, &listed) {
         return Err(Refusal::OldQuorum(other));
     }
+    let cluster = Cluster::Up { identity };
+    // A join that has just begun continues. Its server has no old data, and could get its vote before it has stopped.
+    let change = record.change.clone().filter(|lock| {
+        lock.has_grants()
+            && record.cluster == cluster
+            && !is_stuck(view, &lock.node)
+            && view.fresh(&lock.node).is_some_and(|latest| !latest.report.data.wal)
+    });
     let others = others.into_iter().map(|server| server.name.clone());
-    let (cluster, lost) = (Cluster::Up { identity }, others.collect());
-    let mut next = Record { cluster, change: None, changed_at: view.now_unix, lost, ..record.clone() };
+    let lost = others.filter(|other| change.as_ref().is_none_or(|lock| lock.node != *other)).collect();
+    let mut next = Record { cluster, change, changed_at: view.now_unix, lost, ..record.clone() };
     // A recovery from a snapshot changes etcd's ID.
     if next.cluster != record.cluster {
         next.former_etcd_ids = Some(etcd_ids(record, view).used);

@@ -215,7 +215,9 @@ impl Controller {
             }
             Request::Recovered(node) => {
                 let record = self.with_view(moment, |view| repair::recovered(&self.record, view, node))?;
-                if let Some(holder) = self.record.change.as_ref().map(|lock| &lock.node) {
+                if let Some(holder) = self.record.change.as_ref().map(|lock| &lock.node)
+                    && record.change.is_none()
+                {
                     unsaved.end_change(moment, holder);
                     // Its disk may still hold a grant, so it must report again before a server joins.
                     unsaved.next.servers.retain(|name, _| name != holder || name == node);

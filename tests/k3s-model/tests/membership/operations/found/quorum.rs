@@ -140,3 +140,9 @@ fn a_blank_later_install_does_not_take_the_name_of_a_running_member() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_join_that_the_lost_quorum_has_interrupted_is_stopped_after_the_recovery() {
+    check(NEW_CLUSTER, &[Wait(26), Wait(5), Wait(20), Suffer(DeadDisk(4))]);
+}
