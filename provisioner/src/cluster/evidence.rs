@@ -282,16 +282,21 @@ fn no_list(view: &ClusterView<'_>) -> Wait {
     if fresh.peek().is_none() {
         return Wait::NoReports;
     }
-    let mut recent = view.reports.values().filter(|it| view.now_ms.saturating_sub(it.at_ms) < LOST_MS);
-    // A learner cannot be recovered.
-    let lacks_data = |it: &ServerReport| it.own.as_ref().map_or(it.data.is_empty(), |own| own.learner);
-    if view.now_ms >= LOST_MS && recent.all(|it| lacks_data(&it.report)) {
+    if has_no_voter(view) {
         return Wait::NoData;
     }
     match fresh.any(|latest| latest.report.own.as_ref().is_some_and(|own| own.leader.is_some())) {
         true => Wait::NoMemberList,
         false => Wait::NoLeader,
     }
+}
+
+/// Whether no server has reported a voter's data for minutes.
+pub(super) fn has_no_voter(view: &ClusterView<'_>) -> bool {
+    let mut recent = view.reports.values().filter(|it| view.now_ms.saturating_sub(it.at_ms) < LOST_MS);
+    // A learner cannot be recovered.
+    let lacks_data = |it: &ServerReport| it.own.as_ref().map_or(it.data.is_empty(), |own| own.learner);
+    view.now_ms >= LOST_MS && recent.all(|it| lacks_data(&it.report))
 }
 
 /// What to do about a lost quorum. A rollback loses no data, so it comes before a recovery.

@@ -2,7 +2,7 @@
 
 use super::Next;
 use crate::cluster::decision::{Decision, Numbers};
-use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, is_same};
+use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, has_no_voter, is_same};
 use crate::cluster::phases::Work;
 use crate::cluster::reasons::{NotBlank, Wait};
 use crate::cluster::record::{Change, Cluster, Record};
@@ -42,7 +42,11 @@ pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, d
     let Some(first) = must_answer().next() else { return };
     let obstacle = must_answer().find_map(|server| blank(view, server).err());
     if let Some(why) = obstacle {
-        must_answer().for_each(|server| decision.wait(&server.name, Wait::NotMade(why.clone())));
+        // The store is from a backup, and only a learner is left of the cluster that was made since.
+        let is_lost = has_no_voter(view)
+            && view.declared.iter().any(|it| view.fresh(&it.name).is_some_and(|it| it.report.own.is_some()));
+        let why = if is_lost { Wait::NoData } else { Wait::NotMade(why) };
+        must_answer().for_each(|server| decision.wait(&server.name, why.clone()));
         return;
     }
     let Some(installation) = view.reports.get(&first.name).map(|latest| latest.installation) else { return };

@@ -193,3 +193,21 @@ fn an_edit_that_upgrades_k3s_can_also_delete_a_fatal_argument() {
 fn a_learner_that_has_lost_its_only_voter_gets_a_hint() {
     check(NEW_CLUSTER, &[AwaitProgress(5), Wait(33), Suffer(MoveDisk(4)), Suffer(DeadMachine(4))]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_backup_from_before_the_cluster_gets_a_hint_if_only_a_learner_is_left() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Ask(SaveBackup),
+            Wait(11),
+            AwaitProgress(7),
+            Wait(6),
+            Wait(5),
+            Wait(11),
+            Suffer(DeadDisk(4)),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}

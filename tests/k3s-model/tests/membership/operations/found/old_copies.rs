@@ -197,3 +197,12 @@ fn a_node_whose_manifest_the_store_lacks_gets_no_deleted_fatal_value() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_copy_from_the_init_accepts_the_recovery_of_a_later_server() {
+    check(
+        NEW_CLUSTER,
+        &[Wait(23), Ask(SaveBackup), Wait(28), Ask(PutStoreBack), Wait(2), Suffer(DeadDisk(4))],
+    );
+}
