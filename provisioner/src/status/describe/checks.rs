@@ -23,7 +23,7 @@ use crate::status::observed::NEWER_AGENT;
 use crate::status::{boot_failure, timeline};
 use crate::store::http_port::SavedHttpPort;
 use crate::store::rows::{BootTrace, MachineRow, PendingKey};
-use crate::store::{Read, StoreError};
+use crate::store::{Read, StoreError, generation};
 use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::capability::Capability;
 use muster_protocol::condition::{Condition, ConditionCode, Conditions};
@@ -248,6 +248,17 @@ impl Sources<'_> {
             let message = "its key was admitted by an admission window, but no install is on record, so it cannot join the cluster";
             let hint = format!("muster node approve {name} {}", admitted.key.fingerprint());
             found.add(ConditionCode::NotAdmitted.because(message).with_hint(hint));
+        }
+        if let Some(seen) = running.map(|it| &it.evidence)
+            && seen.settings.as_ref().is_none_or(|it| it.trial.is_none())
+            && seen.node.as_ref().is_some_and(|node| !node.ready)
+            && part.state == MachineState::Reported(State::Degraded)
+            && generation(view)? > 0
+        {
+            let why = "k3s may have options that the provisioner's backup lacks, and this agent is too old to restart it";
+            found.add(
+                ConditionCode::RebootRequired.because(why).with_hint(format!("muster node reboot {name}")),
+            );
         }
         if running.is_some() && self.observed.withheld_manifests.contains(name) {
             let why = "since the provisioner's restore, no edit reaches it until etcd can spare it, not even a revoked SSH key";

@@ -206,3 +206,22 @@ fn a_copy_from_the_init_accepts_the_recovery_of_a_later_server() {
         &[Wait(23), Ask(SaveBackup), Wait(28), Ask(PutStoreBack), Wait(2), Suffer(DeadDisk(4))],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_old_agent_whose_trial_the_store_lacks_gets_a_hint() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Node(NodeAction::Rollback, 2)),
+            Wait(114),
+            AwaitProgress(2),
+            AwaitProgress(4),
+            AwaitProgress(6),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            Wait(14),
+            Ask(PutStoreBack),
+            Suffer(MovePorts),
+        ],
+    );
+}
