@@ -14,6 +14,7 @@ use crate::cluster::versions::{gap, may_follow, wanted};
 use crate::config::checked::MachineConfig;
 use crate::config::identity::{IdentityChange, NodeIdentity};
 use crate::context::{Now, Requester};
+use crate::machines::held_settings::withhold_failures;
 use crate::machines::identity::{note_former_install, rename_rows};
 use crate::machines::images::files;
 use crate::machines::keys::LaterProgress;
@@ -292,7 +293,11 @@ impl Transaction<'_> {
             return Ok(());
         }
         let row = machine_row(self.tx, name)?;
-        let (Some(k3s), Some(machine)) = (&status.evidence.k3s, config.machine(name)) else { return Ok(()) };
+        let Some(machine) = config.machine(name) else { return Ok(()) };
+        if row.versions.is_none() {
+            withhold_failures(self.tx, config, machine)?;
+        }
+        let Some(k3s) = &status.evidence.k3s else { return Ok(()) };
         if row.versions.as_ref().is_some_and(|saved| {
             !is_restored
                 || saved.k3s == k3s.version

@@ -171,6 +171,16 @@ pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -
     hold(tx, config, machine, settings)
 }
 
+/// Call this for a node whose install the store has missed. Nothing has kept the failed values from it.
+pub fn withhold_failures(tx: &mut Tx, config: &Config, machine: &MachineConfig) -> Result<(), StoreError> {
+    for failure in list_failures(tx)?.iter().filter(|it| it.node != machine.name) {
+        let mut settings = kept_settings(tx, config, machine, &machine_row(tx, &machine.name)?)?;
+        failure.change().withhold(&mut settings, None);
+        hold(tx, config, machine, settings)?;
+    }
+    Ok(())
+}
+
 /// Keeps from an install the arguments that the owner has deleted, if they may have caused a failure, or if a server already
 /// does without them.
 fn drop_deleted_arguments(

@@ -247,6 +247,10 @@ pub fn close(
     if row.order.node != *name || !install_rules::closes(&row, key) {
         return Ok(());
     }
+    // The store has missed the claim, so it still has the versions of the earlier install. The node's report tells the new ones.
+    if row.state == OrderState::Open {
+        update(tx, name, |machine| machine.versions = None)?;
+    }
     row.state = OrderState::Done { at_unix_ms: now.unix_ms };
     tx.put(ORDERS, &number_key(number), &row)?;
     // Its next boot comes before its next hello, and must get the image that is on its disk now.

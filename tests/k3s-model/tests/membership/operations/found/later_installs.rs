@@ -243,3 +243,45 @@ fn a_reinstall_from_the_backup_passes_its_lock_to_the_join() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_install_that_the_backup_lacks_gets_no_failed_value() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Suffer(PowerOff(0)),
+            AwaitProgress(9),
+            Wait(5),
+            Ask(AddFatal(Harm::CutsNetwork)),
+            AwaitProgress(12),
+            AwaitProgress(3),
+            AwaitProgress(2),
+            Wait(19),
+            Ask(SaveBackup),
+            Suffer(EndAll),
+            AwaitProgress(5),
+            AwaitProgress(2),
+            Ask(RestoreProvisioner),
+            Wait(162),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_reinstall_whose_claim_the_backup_lacks_gets_its_upgrade() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(UpgradeWithOption),
+            Ask(AddFatal(Harm::StopsKubelet)),
+            AwaitProgress(8),
+            Ask(Node(NodeAction::Reinstall, 0)),
+            AwaitProgress(10),
+            Ask(SaveBackup),
+            AwaitProgress(14),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
