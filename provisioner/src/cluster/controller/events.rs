@@ -160,7 +160,11 @@ impl Controller {
                 unsaved.next.record.change.get_or_insert(join);
             }
             Event::UpdateFailed { node, system } => {
-                system::note_failure(&mut unsaved.next.record, node, system)
+                system::note_failure(&mut unsaved.next.record, node, system);
+                // A store from a backup may be about to try that system again.
+                for change in self.record.changes().filter(|it| system::prepares(&it.work, system)) {
+                    unsaved.end_change(moment, &change.node);
+                }
             }
             Event::Restarts(node) => {
                 holders::note_own_restart(&mut unsaved.next.record, &mut unsaved.next.timers, node)

@@ -225,3 +225,19 @@ fn an_old_agent_whose_trial_the_store_lacks_gets_a_hint() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn an_update_in_an_old_copy_ends_when_its_image_has_failed() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(UpdateOs { is_bad: true }),
+            AwaitProgress(3),
+            Ask(Node(Cancel, 1)),
+            Ask(SaveBackup),
+            Wait(71),
+            Ask(PutStoreBack),
+        ],
+    );
+}
