@@ -219,7 +219,7 @@ impl Sources<'_> {
                     &part.state,
                     self.observed.later_installs.keys.get(&machine.name),
                 )
-                .filter(|_| row.is_removed() && !self.runs_later_install(&machine.name))
+                .filter(|_| row.is_removed() && !self.has_returned(&machine.name))
             })
     }
 

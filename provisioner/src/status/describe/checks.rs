@@ -216,10 +216,10 @@ impl Sources<'_> {
         }
         let running = self.observed.recent_status(name, now, SILENT_MS);
         if let Some(status) =
-            running.filter(|_| row.admitted.is_none() && (!row.is_removed() || self.runs_later_install(name)))
+            running.filter(|_| row.admitted.is_none() && (!row.is_removed() || self.has_returned(name)))
         {
             let hint = format!(
-                "if you added it after the provisioner's backup, muster node approve {name} {}",
+                "if it has joined etcd, or if you added it after the provisioner's backup, muster node approve {name} {}",
                 status.key
             );
             found.add(
@@ -288,9 +288,15 @@ impl Sources<'_> {
         Ok(found)
     }
 
-    pub(super) fn runs_later_install(&self, name: &NodeName) -> bool {
+    /// Whether a node that counts as removed is in the cluster. It was installed after the backup, or was cut off during its
+    /// removal and still had a grant.
+    pub(super) fn has_returned(&self, name: &NodeName) -> bool {
+        let servers = self.cluster.servers().values().filter_map(|it| it.report.own.as_ref());
+        let is_listed =
+            servers.flat_map(|own| own.members.iter().flatten()).any(|it| it.node() == Some(name.as_str()));
         self.observed.status(name).is_some_and(|it| {
-            self.observed.later_installs.keys.get(name) == Some(&it.key) && is_working(&it.evidence)
+            is_listed && it.evidence.etcd.is_some()
+                || self.observed.later_installs.keys.get(name) == Some(&it.key) && is_working(&it.evidence)
         })
     }
 

@@ -146,3 +146,20 @@ fn a_blank_later_install_does_not_take_the_name_of_a_running_member() {
 fn a_join_that_the_lost_quorum_has_interrupted_is_stopped_after_the_recovery() {
     check(NEW_CLUSTER, &[Wait(26), Wait(5), Wait(20), Suffer(DeadDisk(4))]);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_removed_server_that_joins_with_its_old_grant_is_approved_and_not_restarted() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Suffer(CutFromPeers(0)),
+            Wait(32),
+            Wait(2),
+            Suffer(CutFromProvisioner(1)),
+            Wait(21),
+            Ask(Node(NodeAction::Remove, 1)),
+            AwaitProgress(13),
+        ],
+    );
+}
