@@ -30,6 +30,7 @@ use muster_protocol::etcd::GateRecord;
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
+use muster_protocol::staged::is_working;
 use muster_protocol::sync::SyncRequest;
 
 impl Core {
@@ -90,6 +91,7 @@ impl Core {
         let identity =
             LaterIdentity { name: own_name.clone(), role, address: status.address.filter(|_| is_fixed) };
         let was_later = later.identities.remove(&name).is_some();
+        let is_just_approved = later.keys.get(&name) == Some(&status.key);
         later.keys.retain(|_, key| *key != status.key);
         let is_restored = generation(&view)? > 0;
         let is_restored_later = || {
@@ -107,6 +109,15 @@ impl Core {
         };
         if identity.is(&machine.identity()) {
             return Ok(());
+        }
+        // With this report, the reinstall would have been refused: it deletes the Node of another name.
+        if is_just_approved
+            && *own_name != name
+            && is_working(&status.evidence)
+            && record.change_of(&name).is_some_and(|it| matches!(it.work, Work::Replace { .. }))
+        {
+            later.identities.insert(name.clone(), identity);
+            return self.write(now, |step| step.end_reinstall_of_later_install(&name));
         }
         if record.is_replacing(&name, request.installed) || !is_later()? && !is_restored_later() {
             return match request.installed.filter(|_| *own_name != name || role != machine.role) {
@@ -264,11 +275,15 @@ impl Transaction<'_> {
             && !is_just_admitted
             && is_later_install(self.tx, name, install)?
         {
-            let what = "it was installed after the backup, so its reinstall has ended; repeat the command if you still want it";
-            events::note(self.tx, self.now.unix_ms, name.as_str(), what, None)?;
-            self.handle(Event::ChangeObsolete(name))?;
+            self.end_reinstall_of_later_install(name)?;
         }
         Ok(())
+    }
+
+    fn end_reinstall_of_later_install(&mut self, name: &NodeName) -> Result<(), StoreError> {
+        let what = "it was installed after the backup, so its reinstall has ended; repeat the command if you still want it";
+        events::note(self.tx, self.now.unix_ms, name.as_str(), what, None)?;
+        self.handle(Event::ChangeObsolete(name))
     }
 
     /// Saves the k3s of a node that was installed or upgraded after the backup. With a manifest for another version, it

@@ -241,3 +241,38 @@ fn an_update_in_an_old_copy_ends_when_its_image_has_failed() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_reinstall_right_after_an_approval_spares_a_node_with_another_name() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(NewPc(1)),
+            AwaitProgress(10),
+            Wait(27),
+            Ask(RestoreProvisioner),
+            Wait(177),
+            Ask(Rename(2)),
+            Ask(RestoreProvisioner),
+            AwaitProgress(7),
+            Ask(SaveBackup),
+            Wait(116),
+            Suffer(LossyNetwork),
+            Wait(2),
+            AwaitProgress(4),
+            Wait(28),
+            Ask(Rename(1)),
+            Wait(3),
+            Wait(3),
+            Ask(UpdateOs { is_bad: true }),
+            AwaitProgress(7),
+            Wait(10),
+            AwaitProgress(3),
+            Ask(NewPc(1)),
+            AwaitProgress(9),
+            Ask(PutStoreBack),
+            Wait(2),
+        ],
+    );
+}
