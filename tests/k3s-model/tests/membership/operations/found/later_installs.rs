@@ -285,3 +285,22 @@ fn a_reinstall_whose_claim_the_backup_lacks_gets_its_upgrade() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_later_install_whose_node_another_machine_has_taken_is_reinstalled() {
+    check(
+        WITH_ADOPTED,
+        &[
+            Suffer(PowerOff(3)),
+            Wait(28),
+            Ask(DeclareNewPc(3)),
+            AwaitProgress(9),
+            Ask(RestoreProvisioner),
+            Ask(Reinstall(3)),
+            Wait(3),
+            Ask(RemoveAndErase(0)),
+            Wait(33),
+        ],
+    );
+}

@@ -278,7 +278,12 @@ impl Site {
     fn check_need(&mut self, place: usize) {
         let entry = self.entry(place);
         let is_as_declared = self.node(place).is_some_and(|node| {
-            *node.name() == entry.name && node.role() == entry.role && node.has_kubelet()
+            // The Node with its name then belongs to the later install.
+            let is_replaced = !node.is_registered
+                && self.nodes[node.slot.0 + 1..]
+                    .iter()
+                    .any(|it| it.name() == node.name() && it.is_registered);
+            *node.name() == entry.name && node.role() == entry.role && node.has_kubelet() && !is_replaced
         });
         let is_planned = self.service.config().held_identity(&entry.name).is_some()
             || self.service.record().change_of(&entry.name).is_some()
