@@ -3,7 +3,7 @@
 use crate::context::{Now, Requester};
 use muster_protocol::hello::{Hello, Wait};
 use muster_protocol::keys::Fingerprint;
-use muster_protocol::status::Status;
+use muster_protocol::status::{State, Status};
 use std::cmp::Ordering;
 
 /// A machine that says nothing for this long is silent, whatever it said last.
@@ -71,7 +71,12 @@ impl LiveStatus {
     }
 
     pub fn note_hello(&mut self, requester: &Requester, now: Now, hello: &Hello, wait: Option<Wait>) {
-        self.heard(requester, now);
+        // The hello of `muster adopt` does not show that the node is still ready.
+        let was_ready = self.key == requester.fingerprint()
+            && self.status.as_ref().is_some_and(|it| it.state == State::Ready);
+        if !(hello.adopted && was_ready && wait.is_none()) {
+            self.heard(requester, now);
+        }
         // The running service of an adopted machine says hello, too.
         self.has_rebooted = !hello.adopted && self.status.as_ref().is_some_and(Status::is_of_a_node);
         let kernel_unix_ms = now.unix_ms.saturating_sub(hello.uptime_ms);

@@ -671,3 +671,31 @@ fn an_install_falls_back_to_an_image_that_has_worked() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_repeated_adoption_does_not_make_a_silent_node_ready() {
+    check(
+        Shape { adopted: 1, ..Shape::new(1, 0) },
+        &[
+            Ask(NewPc(0)),
+            AwaitProgress(11),
+            Wait(143),
+            AwaitProgress(6),
+            Wait(6),
+            AwaitProgress(12),
+            AwaitProgress(4),
+            Wait(38),
+            AwaitProgress(6),
+            Wait(1),
+            AwaitProgress(1),
+            Wait(62),
+            Wait(204),
+            Suffer(PowerOff(1)),
+            Wait(31),
+            Wait(33),
+            Suffer(EndAll),
+            Ask(Adopt(1)),
+        ],
+    );
+}
