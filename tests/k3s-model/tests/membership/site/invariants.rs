@@ -13,6 +13,7 @@ use muster::api::status::MachineState;
 use muster::cluster::permit::Disruption;
 use muster::store::Read;
 use muster::store::rows::CURRENT;
+use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::{Digest, NodeName, Number, Role};
 use muster_protocol::inventory::DiskId;
 use muster_protocol::manifest::Network;
@@ -285,7 +286,10 @@ impl Site {
             || self.witness.ordered_clusters > 0
             || self.owner.has_confirmed_recovery;
         let lacks_third = self.witness.ran_at.values().filter(|at| self.now - **at <= SILENT_MS).count() < 3;
-        if grants && self.count_voters() == 1 && lacks_third && !is_excused {
+        // A provisioner from a backup only takes note of a join that has begun.
+        let joiner = self.find_lock().and_then(|(_, holder)| self.node(self.find_place(holder.as_str())?));
+        let has_begun = joiner.zip(fence).is_some_and(|(node, lock)| matches!(node.local.saved.record, GateRecord::Joining { fence } if fence.generation < lock.generation));
+        if grants && self.count_voters() == 1 && lacks_third && !is_excused && !has_begun {
             return self.violate("a second server joins without a third".into());
         }
         // With a late report, a node can get the lock and its grant in one step.

@@ -304,3 +304,22 @@ fn a_later_install_whose_node_another_machine_has_taken_is_reinstalled() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_second_server_that_is_already_joining_gets_the_lock_after_a_restore() {
+    check(
+        PARTLY_JOINED,
+        &[
+            Ask(UpdateOs { is_bad: true }),
+            Ask(Edit { key: "machine/*/name", place: 1, removes: false }),
+            Wait(42),
+            Ask(SaveBackup),
+            Suffer(Blackout { switch_s: 240, has_links: true }),
+            Wait(206),
+            Suffer(PowerOff(0)),
+            AwaitProgress(4),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}

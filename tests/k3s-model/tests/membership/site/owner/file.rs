@@ -170,7 +170,7 @@ impl Site {
         }
     }
 
-    pub(super) fn find_place(&self, name: &str) -> Option<usize> {
+    pub(crate) fn find_place(&self, name: &str) -> Option<usize> {
         self.service.config().machines.iter().position(|entry| entry.name.as_str() == name)
     }
 }
