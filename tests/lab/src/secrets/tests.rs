@@ -85,10 +85,10 @@ fn disk(folder: &Path, name: &str, files: &[(&str, &[u8])]) {
 
 const PASSWORD: &str = "3f825f97ce8290beeb49776f9c248455d580e63bb430976ec80a9c2b24d67c2a";
 
-/// No byte repeats: a key of equal bytes would also be found one byte earlier, behind a checksum that ends with this
-/// byte.
-fn node_key(first: u8) -> [u8; 32] {
-    std::array::from_fn(|n| first + u8::try_from(n).unwrap())
+/// No byte repeats, in one key or across keys. The byte before a file's data belongs to a random checksum, and could
+/// otherwise complete a second match.
+fn node_key(machine: u8) -> [u8; 32] {
+    std::array::from_fn(|n| 32 * machine + u8::try_from(n).unwrap())
 }
 
 #[test]
@@ -99,9 +99,9 @@ fn a_token_is_allowed_on_a_server_and_found_on_a_worker_by_path_or_block() {
     let full = format!("K10{}::server:{PASSWORD}\n", "ab".repeat(32));
     let agent = format!("K10{}::node:{}\n", "ab".repeat(32), "77889900aabbccdd".repeat(4));
     let tokens: [(&str, &[u8]); 3] =
-        [(SERVER_TOKEN, full.as_bytes()), (AGENT_TOKEN, agent.as_bytes()), (NODE_KEY, &node_key(7))];
+        [(SERVER_TOKEN, full.as_bytes()), (AGENT_TOKEN, agent.as_bytes()), (NODE_KEY, &node_key(4))];
     disk(folder, "s", &tokens);
-    disk(folder, "w", &[(NODE_KEY, &node_key(8)), ("/lib/leak", full.as_bytes())]);
+    disk(folder, "w", &[(NODE_KEY, &node_key(5)), ("/lib/leak", full.as_bytes())]);
     let machines = [Declared::new("s", "mini-pc", "server"), Declared::new("w", "mini-pc", "worker")];
     let canary = search(folder, &machines, &|_| true, &[]).unwrap();
     // root key, two node keys, two tokens; each in one place, but for the leak
@@ -124,7 +124,7 @@ fn the_old_block_of_a_rewritten_token_file_is_allowed_on_its_server_only() {
     let folder = folder.path();
     let full = format!("K10{}::server:{PASSWORD}\n", "ab".repeat(32));
     disk(folder, "s", &[(SERVER_TOKEN, full.as_bytes())]);
-    disk(folder, "w", &[(NODE_KEY, &node_key(8))]);
+    disk(folder, "w", &[(NODE_KEY, &node_key(5))]);
     let machines = [Declared::new("s", "mini-pc", "server"), Declared::new("w", "mini-pc", "worker")];
     let put = |name: &str, block: u64, text: &str| {
         let disk = File::options().write(true).open(folder.join(format!("{name}.disk0"))).unwrap();
