@@ -3,8 +3,7 @@
 //! The counter alone does not show that, because an old copy may have given the same numbers again while the node was off.
 
 use crate::context::Context;
-use crate::machines::known::machine_row;
-use crate::store::rows::{KEYS, UNANSWERED_SERVERS, UnansweredServer};
+use crate::store::rows::{KEYS, MACHINES, UNANSWERED_SERVERS, UnansweredServer};
 use crate::store::{Read, Store, StoreError, highest};
 use muster_protocol::hello::HighestSeen;
 use muster_protocol::ids::Number;
@@ -43,7 +42,7 @@ impl FirstReports {
         );
         let mut servers = BTreeSet::new();
         for server in cx.config.servers() {
-            servers.extend(machine_row(view, &server.name)?.key());
+            servers.extend(view.get(MACHINES, server.name.as_str())?.and_then(|row| row.key()));
         }
         Ok(Self { keys_at_start, unanswered, servers, ..Self::default() })
     }
