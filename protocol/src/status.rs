@@ -226,6 +226,11 @@ pub struct SnapshotCopy {
 }
 
 impl Evidence {
+    /// An older agent applies settings without a trial, and does not restart k3s for them.
+    pub fn runs_trials(&self) -> bool {
+        self.settings.as_ref().is_some_and(|settings| settings.trial.is_some())
+    }
+
     /// What the owner should know about the hardware, and what to do.
     pub fn warnings(&self) -> Conditions {
         let gpus = self.gpu.iter().flat_map(GpuSeen::warnings);

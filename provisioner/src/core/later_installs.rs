@@ -21,7 +21,7 @@ use crate::machines::keys::LaterProgress;
 use crate::machines::known::{machine_row, name_of, update};
 use crate::machines::manifest::read_last_manifest;
 use crate::machines::orders::newest_install;
-use crate::status::later_installs::LaterIdentity;
+use crate::status::later_installs::{LaterIdentity, LaterKey};
 use crate::store::rows::{
     FORMER_HARDWARE, HELD_IDENTITIES, HELD_IDENTITIES_KEY, ORDERS, former_hardware_key, number_key,
 };
@@ -70,15 +70,14 @@ impl Core {
         };
         let later = &mut self.observed.later_installs;
         if admitted.is_none() {
-            later.keys.retain(|_, key| *key != from.fingerprint());
+            later.keys.retain(|_, it| it.key != from.fingerprint());
             if is_later()? {
                 let progress = match (&status.evidence.k3s, &request.server) {
                     (Some(k3s), _) if k3s.unit == "active" => LaterProgress::Active,
                     (_, Some(server)) if server.data.is_empty() => LaterProgress::BlankServer,
                     _ => LaterProgress::Starting,
                 };
-                later.keys.insert(name.clone(), from.fingerprint());
-                later.progress.insert(name.clone(), progress);
+                later.keys.insert(name.clone(), LaterKey { key: from.fingerprint(), progress });
                 self.observed.note_name(from.fingerprint(), &name);
             }
             return Ok(());
@@ -91,8 +90,8 @@ impl Core {
         let identity =
             LaterIdentity { name: own_name.clone(), role, address: status.address.filter(|_| is_fixed) };
         let was_later = later.identities.remove(&name).is_some();
-        let is_just_approved = later.keys.get(&name) == Some(&status.key);
-        later.keys.retain(|_, key| *key != status.key);
+        let is_just_approved = later.find_progress(&name, status.key).is_some();
+        later.keys.retain(|_, it| it.key != status.key);
         let is_restored = generation(&view)? > 0;
         let is_restored_later = || {
             request.server.as_ref().is_some_and(|server| match server.record {

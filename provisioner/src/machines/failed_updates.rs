@@ -6,8 +6,9 @@ use crate::api::os_update::{FailedUpdatePart, UNKNOWN};
 use crate::cluster::phases::Work;
 use crate::cluster::record::Record;
 use crate::context::Now;
+use crate::recovery::renumber::expire_unbegun_orders;
 use crate::store::artifacts::{has_file, latest};
-use crate::store::rows::{FAILED_UPDATES, FailedUpdate, ORDERS, OrderState, PROVEN_SYSTEMS};
+use crate::store::rows::{FAILED_UPDATES, FailedUpdate, PROVEN_SYSTEMS};
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::ids::{Digest, NodeName};
 use muster_protocol::keys::Fingerprint;
@@ -71,7 +72,8 @@ pub fn note(
         if insert(&mut list, &failed) && failed.rolled_back {
             let what = format!("the OS update {} has failed: {}", failed.version, failed.why);
             events::note(tx, now.unix_ms, node.as_str(), what, None)?;
-            expire_orders(tx, &failed)?;
+            // A machine may have been off since it got its order. It then gets a new one, with another image.
+            expire_unbegun_orders(tx, |it| condemns(&failed, SystemId { image: it.image, uki: it.uki }))?;
             news = Some(failed);
         }
     }
@@ -92,18 +94,6 @@ pub fn note(
         tx.put(FAILED_UPDATES, KEY, &list)?;
     }
     Ok(news)
-}
-
-/// A machine may have been off since it got its order. It then gets a new one, with another image.
-fn expire_orders(tx: &mut Tx, failed: &FailedUpdate) -> Result<(), StoreError> {
-    for (key, mut row) in tx.all(ORDERS, "")? {
-        let system = SystemId { image: row.order.image, uki: row.order.uki };
-        if row.state == OrderState::Open && condemns(failed, system) {
-            row.order.expires_at = 0;
-            tx.put(ORDERS, &key, &row)?;
-        }
-    }
-    Ok(())
 }
 
 /// A trial counts as failed until the node reports its result: the system may hang it, or the operator may reinstall it.

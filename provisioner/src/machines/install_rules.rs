@@ -144,8 +144,8 @@ pub fn next(now: &Situation<'_>) -> NextStep {
         row.state.is_open()
             && (disks::not_data(now.data_disks, &row.order.disk).is_err()
                 || row.order.class != now.machine.class
-// The store is from a backup, and the installer refuses an order that is older than its marker.
-|| now.marker.is_some_and(|it| it.cluster == now.cluster && it.order > row.order.number))
+                // The store is from a backup, and the installer refuses an order that is older than its marker.
+                || now.marker.is_some_and(|it| it.cluster == now.cluster && it.order > row.order.number))
     };
     let step = next_by_order(&Situation { order: now.order.filter(|row| !is_void(row)), ..*now });
     match &step {

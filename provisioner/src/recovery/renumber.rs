@@ -7,6 +7,7 @@ use crate::cluster::record::{Change, Record};
 use crate::store::rows::{COMMANDS, ERASURE_PREFIX, ERASURES, ORDERS, OrderState};
 use crate::store::teardown::TeardownRow;
 use crate::store::{Read, StoreError, Tx};
+use muster_protocol::order::Order;
 use muster_protocol::wire;
 
 pub fn renumber(tx: &mut Tx, delegation: u32) -> Result<(), StoreError> {
@@ -25,14 +26,19 @@ pub fn renumber(tx: &mut Tx, delegation: u32) -> Result<(), StoreError> {
     Ok(())
 }
 
-pub(super) fn withdraw_unbegun_orders(tx: &mut Tx) -> Result<(), StoreError> {
-    // An expired order that nobody has begun is replaced by a new one.
+/// An expired order that nobody has begun is replaced by a new one.
+pub fn expire_unbegun_orders(tx: &mut Tx, is_outdated: impl Fn(&Order) -> bool) -> Result<(), StoreError> {
     for (key, mut row) in tx.all(ORDERS, "")? {
-        if row.state == OrderState::Open {
+        if row.state == OrderState::Open && is_outdated(&row.order) {
             row.order.expires_at = 0;
             tx.put(ORDERS, &key, &row)?;
         }
     }
+    Ok(())
+}
+
+pub(super) fn withdraw_unbegun_orders(tx: &mut Tx) -> Result<(), StoreError> {
+    expire_unbegun_orders(tx, |_| true)?;
     // An erase that has not begun may have been cancelled since the backup, so the operator must order it again.
     for (key, row) in tx.all(ERASURES, ERASURE_PREFIX)? {
         if row.state == EraseState::Ordered {

@@ -217,7 +217,7 @@ impl Sources<'_> {
                 activity::of_removed(
                     machine,
                     &part.state,
-                    self.observed.later_installs.keys.get(&machine.name),
+                    self.observed.later_installs.keys.get(&machine.name).map(|it| &it.key),
                 )
                 .filter(|_| row.is_removed() && !self.has_returned(&machine.name))
             })

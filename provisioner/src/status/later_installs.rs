@@ -16,9 +16,12 @@ pub struct LaterInstalls {
     /// Admitted machines that run as another node than the store says.
     pub identities: BTreeMap<NodeName, LaterIdentity>,
     /// Keys that are not admitted, and run as this node.
-    pub keys: BTreeMap<NodeName, Fingerprint>,
-    /// That of the machines with those keys.
-    pub progress: BTreeMap<NodeName, LaterProgress>,
+    pub keys: BTreeMap<NodeName, LaterKey>,
+}
+
+pub struct LaterKey {
+    pub key: Fingerprint,
+    pub progress: LaterProgress,
 }
 
 pub struct LaterIdentity {
@@ -60,7 +63,7 @@ impl LaterInstalls {
 
     /// `None` unless this key belongs to a later install of this node.
     pub fn find_progress(&self, name: &NodeName, key: Fingerprint) -> Option<LaterProgress> {
-        self.progress.get(name).copied().filter(|_| self.keys.get(name) == Some(&key))
+        self.keys.get(name).filter(|it| it.key == key).map(|it| it.progress)
     }
 
     /// Whether the reinstall that this change needs has happened already.
@@ -83,7 +86,7 @@ impl LaterInstalls {
 
     /// How to admit this key without erasing its machine. That may have been replaced again since.
     pub(super) fn find_approval(&self, name: &NodeName, key: Fingerprint) -> Option<String> {
-        (self.keys.get(name) == Some(&key))
-            .then(|| format!("muster node approve {name} {key} --replace-key; otherwise turn it off"))
+        self.find_progress(name, key)
+            .map(|_| format!("muster node approve {name} {key} --replace-key; otherwise turn it off"))
     }
 }

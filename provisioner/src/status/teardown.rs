@@ -1,6 +1,7 @@
 //! Describes a teardown: its plan before the confirmation, and then each machine's progress.
 
 use super::describe::Sources;
+use super::later_installs::LaterKey;
 use super::live::SILENT_MS;
 use crate::api::erase::EraseState;
 use crate::api::status::ClusterStatus;
@@ -28,7 +29,7 @@ impl Sources<'_> {
         let view = self.cx.store.view()?;
         let teardown = TeardownRow::read(&view)?;
         let mut targets = find_teardown_targets(&self.cx.config, &view)?;
-        targets.extend(self.observed.later_installs.keys.iter().map(|(node, key)| {
+        targets.extend(self.observed.later_installs.keys.iter().map(|(node, LaterKey { key, .. })| {
             let reason = format!(
                 "its key is not admitted (hint: before the teardown, muster node approve {node} {key})"
             );

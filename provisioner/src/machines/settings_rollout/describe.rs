@@ -61,9 +61,7 @@ impl SettingsRollout<'_> {
                 .because(format!("the rollout of {what} has stopped here"))
                 .with_hint(FAILURE_HINT),
             (false, Some(status), Ok(()))
-                if node.is_broken
-                    && !node.is_behind
-                    && status.evidence.settings.as_ref().is_none_or(|it| it.trial.is_none()) =>
+                if node.is_broken && !node.is_behind && !status.evidence.runs_trials() =>
             {
                 ConditionCode::SettingsPending
                     .because(format!("trying {what}, but its agent is too old to restart k3s"))

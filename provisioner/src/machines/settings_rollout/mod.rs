@@ -186,8 +186,7 @@ impl<'a> SettingsRollout<'a> {
                 .into_iter()
                 .all(|group| next.changes(&trial.previous, group, machine.role).is_empty());
             // An agent that runs no trials may have ignored them.
-            let has_verdict =
-                report.and_then(|it| it.evidence.settings.as_ref()).is_some_and(|it| it.trial.is_some());
+            let has_verdict = report.is_some_and(|it| it.evidence.runs_trials());
             // A node that was broken before passes without working, which proves nothing.
             if has_passed && has_verdict && report.is_some_and(|it| is_working(&it.evidence)) {
                 forget_disproved_failures(tx, &current, &trial.previous)?;

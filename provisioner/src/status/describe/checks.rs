@@ -11,8 +11,7 @@ use crate::cluster::reasons::Refusal;
 use crate::config::checked::{MachineConfig, Os};
 use crate::context::Now;
 use crate::machines::admission::take_over;
-use crate::machines::keys::LaterProgress;
-use crate::machines::keys::is_server;
+use crate::machines::keys::{LaterProgress, is_server};
 use crate::machines::orders::may_write_disk;
 use crate::machines::reinstall::find_blocking_partitions;
 use crate::machines::settings;
@@ -201,7 +200,7 @@ impl Sources<'_> {
         let later = &self.observed.later_installs;
         let claimants = row.pending.iter().filter(|_| row.admitted.is_some()).filter(claims);
         let claimants = claimants.map(|other| other.key.fingerprint());
-        if let Some(key) = claimants.min_by_key(|key| later.keys.get(name) != Some(key)) {
+        if let Some(key) = claimants.min_by_key(|key| later.find_progress(name, *key).is_none()) {
             let message = format!("another machine claims this name with key {key}");
             let command = later.find_approval(name, key).unwrap_or_else(|| take_over(machine, key));
             let runs_etcd = self.observed.recent_status(name, now, SILENT_MS).is_some()
@@ -250,7 +249,7 @@ impl Sources<'_> {
             found.add(ConditionCode::NotAdmitted.because(message).with_hint(hint));
         }
         if let Some(seen) = running.map(|it| &it.evidence)
-            && seen.settings.as_ref().is_none_or(|it| it.trial.is_none())
+            && !seen.runs_trials()
             && seen.node.as_ref().is_some_and(|node| !node.ready)
             && part.state == MachineState::Reported(State::Degraded)
             && generation(view)? > 0
@@ -296,7 +295,8 @@ impl Sources<'_> {
             servers.flat_map(|own| own.members.iter().flatten()).any(|it| it.node() == Some(name.as_str()));
         self.observed.status(name).is_some_and(|it| {
             is_listed && it.evidence.etcd.is_some()
-                || self.observed.later_installs.keys.get(name) == Some(&it.key) && is_working(&it.evidence)
+                || self.observed.later_installs.find_progress(name, it.key).is_some()
+                    && is_working(&it.evidence)
         })
     }
 

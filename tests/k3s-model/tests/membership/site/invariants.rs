@@ -393,8 +393,8 @@ impl Site {
             && reply.manifest.is_none()
             && self.witness.retries.get(id) != Some(&node.signed.get().settings.retry_before)
             // An old copy of the store does not know what a later manifest says.
-&& self.service.store().get(CURRENT, &format!("manifest/{}", node.name())).unwrap().map(|it| it.number) == status.manifest
-&& let Some(trials) = &node.trials
+            && self.service.store().get(CURRENT, &format!("manifest/{}", node.name())).unwrap().map(|it| it.number) == status.manifest
+            && let Some(trials) = &node.trials
         {
             let running = list_fatal_values(&trials.usable(trials.wanted.clone(), node.role()));
             self.witness.failed_values.extend(&list_fatal_values(&trials.wanted) - &running);

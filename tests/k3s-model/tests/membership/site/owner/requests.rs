@@ -4,7 +4,7 @@ use super::ErasingCommand;
 use super::edits::Harm;
 use super::file::{File, MODULES};
 use crate::site::Site;
-use crate::site::machine::{Power, mac};
+use crate::site::machine::Power;
 use crate::site::service::FIRST_SYSTEM;
 use muster::api::admission::{AcceptDisk, Approve, OpenWindow};
 use muster::api::node::{ActOnNode, DismissRestarts, NodeAction};
@@ -114,14 +114,11 @@ impl Site {
             Request::NewPc(place) => self.replace_machine(place),
             Request::DeclareNewPc(place) => {
                 let (at, place) = self.take_spare(place)?;
-                let declare = |site: &mut Self, at| {
-                    site.apply(|file| file.set_toml(&key(place, "mac"), &format!("['{}']", mac(at))))
-                };
                 let old = self.holder(place);
                 let text = self.service.config().text.clone();
-                declare(self, at)?;
+                self.declare_mac(place % places, at)?;
                 self.replace_machine(place).inspect_err(|_| {
-                    if declare(self, old).is_err() {
+                    if self.declare_mac(place % places, old).is_err() {
                         self.owner.lost_file.get_or_insert(text);
                     }
                 })
