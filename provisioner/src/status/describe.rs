@@ -92,7 +92,7 @@ impl Sources<'_> {
             if self.waits_for_own_reinstall(&view, now, &machine.name, &part)? || has_successor {
                 part.conditions = Conditions::default();
             }
-            if let Some((activity, condition)) = self.find_activity(machine, &row, &part) {
+            if let Some((activity, condition)) = self.find_activity(now, machine, &row, &part) {
                 part.activity = Some(activity);
                 observed.extend(condition);
             }
@@ -202,6 +202,7 @@ impl Sources<'_> {
     /// The machine's planned change with what holds it up, or its removal.
     fn find_activity(
         &self,
+        now: Now,
         machine: &MachineConfig,
         row: &MachineRow,
         part: &MachinePart,
@@ -219,7 +220,7 @@ impl Sources<'_> {
                     &part.state,
                     self.observed.later_installs.keys.get(&machine.name).map(|it| &it.key),
                 )
-                .filter(|_| row.is_removed() && !self.has_returned(&machine.name))
+                .filter(|_| row.is_removed() && !self.has_returned(now, &machine.name))
             })
     }
 

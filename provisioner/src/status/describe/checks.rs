@@ -215,7 +215,7 @@ impl Sources<'_> {
         }
         let running = self.observed.recent_status(name, now, SILENT_MS);
         if let Some(status) =
-            running.filter(|_| row.admitted.is_none() && (!row.is_removed() || self.has_returned(name)))
+            running.filter(|_| row.admitted.is_none() && (!row.is_removed() || self.has_returned(now, name)))
         {
             let hint = format!(
                 "if it has joined etcd, or if you added it after the provisioner's backup, muster node approve {name} {}",
@@ -289,8 +289,9 @@ impl Sources<'_> {
 
     /// Whether a node that counts as removed is in the cluster. It was installed after the backup, or was cut off during its
     /// removal and still had a grant.
-    pub(super) fn has_returned(&self, name: &NodeName) -> bool {
-        let servers = self.cluster.servers().values().filter_map(|it| it.report.own.as_ref());
+    pub(super) fn has_returned(&self, now: Now, name: &NodeName) -> bool {
+        let servers =
+            self.cluster.recent_reports(now.mono_ms, SILENT_MS).filter_map(|it| it.report.own.as_ref());
         let is_listed =
             servers.flat_map(|own| own.members.iter().flatten()).any(|it| it.node() == Some(name.as_str()));
         self.observed.status(name).is_some_and(|it| {
