@@ -319,9 +319,12 @@ impl Transaction<'_> {
         }) {
             return Ok(());
         }
+        // Without saved versions, it would count as upgraded. Its upgrade needs no files of the old k3s.
+        let awaits_upgrade =
+            is_restored && row.versions.is_none() && may_follow(&k3s.version, &config.k3s.version).is_ok();
         let versions =
             Versions { k3s: k3s.version.clone(), ..row.versions.unwrap_or_else(|| wanted(config, machine)) };
-        if files(self.tx, config, machine, status.arch, &versions)?.is_ok() {
+        if awaits_upgrade || files(self.tx, config, machine, status.arch, &versions)?.is_ok() {
             update(self.tx, name, |row| row.versions = Some(versions))?;
         }
         Ok(())

@@ -10,10 +10,12 @@ use crate::cluster::record::Cluster;
 use crate::cluster::versions::outdated;
 use crate::config::checked::{Os, Topology};
 use crate::machines::{known, pinned};
+use crate::store::Tx;
+use crate::store::rows::COUNTERS;
 use muster_protocol::etcd::ClusterIdentity;
 use muster_protocol::ids::Digest;
 use muster_protocol::snapshot::FromSnapshot;
-use muster_protocol::status::State;
+use muster_protocol::status::{K3sSeen, State};
 use muster_protocol::wire;
 
 const K3S: &str = "v1.36.3+k3s1";
@@ -186,6 +188,25 @@ fn after_a_restore_from_a_distant_k3s_the_hints_lead_all_nodes_to_one_version() 
         let back = world.apply(&TOML.replace(K3S, steps[0]), true).unwrap_err().to_string();
         assert!(back.contains("cannot be downgraded"), "{back}");
     }
+}
+
+#[test]
+fn a_restored_provisioner_upgrades_a_node_whose_k3s_it_has_neither_noted_nor_fetched() {
+    let (Servers { mut world, .. }, worker) = Servers::with_worker();
+    let forget = |tx: &mut Tx| {
+        tx.put(COUNTERS, "generation", &1)?;
+        known::update(tx, &"w".parse().unwrap(), |row| row.versions = None)
+    };
+    world.core.cx.store.write(forget).unwrap();
+    let mut request = worker.request("w", world.now.mono_ms);
+    request.status.evidence.k3s = Some(K3sSeen {
+        version: "v1.36.1+k3s1".into(),
+        unit: "active".into(),
+        restarts: 0,
+        started_ms: None,
+    });
+    world.sync(&worker, &request);
+    assert_eq!(upgrade(&world), 1);
 }
 
 #[test]
