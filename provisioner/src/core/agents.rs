@@ -318,7 +318,7 @@ impl Core {
     }
 
     /// This machine's Node, from the newest report of a server that lists it.
-    fn seen_by_servers(&self, now: Now, name: &NodeName) -> Option<NodeSeen> {
+    pub(super) fn seen_by_servers(&self, now: Now, name: &NodeName) -> Option<NodeSeen> {
         let mut fresh: Vec<_> = self.cluster.recent_reports(now.mono_ms, SILENT_MS).collect();
         fresh.sort_by_key(|latest| std::cmp::Reverse(latest.at_ms));
         fresh.iter().find_map(|latest| latest.report.nodes.iter().find(|node| node.name == *name)).cloned()

@@ -31,6 +31,7 @@ use muster_protocol::hello::Hello;
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
 use muster_protocol::staged::is_working;
+use muster_protocol::status::Status;
 use muster_protocol::sync::SyncRequest;
 
 impl Core {
@@ -68,6 +69,7 @@ impl Core {
             };
             is_later_install(&view, &name, install)
         };
+        let has_other_node = *own_name != name && self.has_own_node(now, status);
         let later = &mut self.observed.later_installs;
         if admitted.is_none() {
             later.keys.retain(|_, it| it.key != from.fingerprint());
@@ -90,9 +92,9 @@ impl Core {
         let identity =
             LaterIdentity { name: own_name.clone(), role, address: status.address.filter(|_| is_fixed) };
         let was_later = later.identities.remove(&name).is_some();
-        let is_just_approved = later.find_progress(&name, status.key).is_some();
         later.keys.retain(|_, it| it.key != status.key);
-        let is_restored = generation(&view)? > 0;
+        let generation = generation(&view)?;
+        let is_restored = generation > 0;
         let is_restored_later = || {
             request.server.as_ref().is_some_and(|server| match server.record {
                 GateRecord::Member { identity, .. } => {
@@ -110,11 +112,9 @@ impl Core {
             return Ok(());
         }
         // With this report, the reinstall would have been refused: it deletes the Node of another name.
-        if is_just_approved
-            && *own_name != name
-            && is_working(&status.evidence)
-            && record.change_of(&name).is_some_and(|it| matches!(it.work, Work::Replace { .. }))
-        {
+        let is_new_reinstall =
+            |it: &Change| matches!(it.work, Work::Replace { .. }) && it.fence.generation == generation;
+        if has_other_node && record.change_of(&name).is_some_and(is_new_reinstall) && is_later()? {
             later.identities.insert(name.clone(), identity);
             return self.write(now, |step| step.end_reinstall_of_later_install(&name));
         }
@@ -135,6 +135,14 @@ impl Core {
             Some(_) | None => later.identities.insert(name, identity),
         };
         Ok(())
+    }
+
+    /// Whether Kubernetes has a Node of this install, under the name that the install reports.
+    pub(super) fn has_own_node(&self, now: Now, status: &Status) -> bool {
+        // The Node of a declared name may be another machine's.
+        let undeclared = status.node.as_ref().filter(|name| self.cx.config.machine(name).is_none());
+        is_working(&status.evidence)
+            || undeclared.is_some_and(|name| self.seen_by_servers(now, name).is_some())
     }
 
     /// Makes a declared worker a server again until its reinstall, if another server lists it as a member of etcd. A store

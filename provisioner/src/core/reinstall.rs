@@ -31,7 +31,6 @@ use crate::store::{StoreError, View};
 use muster_protocol::capability::Capability;
 use muster_protocol::ids::NodeName;
 use muster_protocol::keys::Fingerprint;
-use muster_protocol::staged::is_working;
 use muster_protocol::status::State;
 
 impl Core {
@@ -263,7 +262,7 @@ impl Core {
         let status = self.observed.recent_status(name, now, WORKER_FRESH_MS);
         if let Some(later) = self.observed.later_installs.identities.get(name)
             && self.cx.config.machine(name).is_some_and(|it| it.name != later.name || it.role != later.role)
-            && status.is_some_and(|it| it.evidence.etcd.is_some() || is_working(&it.evidence))
+            && status.is_some_and(|it| it.evidence.etcd.is_some() || self.has_own_node(now, it))
         {
             return Err(Refusal::RunsAsOther(name.clone(), later.role, later.name.clone()).into());
         }

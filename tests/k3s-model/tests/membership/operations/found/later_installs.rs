@@ -323,3 +323,21 @@ fn a_second_server_that_is_already_joining_gets_the_lock_after_a_restore() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_renamed_worker_whose_k3s_is_stopped_does_not_leave_its_node_behind() {
+    check(
+        Shape::new(1, 2),
+        &[
+            Ask(Grow),
+            Ask(RestoreProvisioner),
+            Wait(38),
+            Ask(Rename(1)),
+            AwaitProgress(9),
+            Ask(Rename(1)),
+            AwaitProgress(3),
+            Ask(RestoreProvisioner),
+        ],
+    );
+}
