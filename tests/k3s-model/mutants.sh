@@ -18,11 +18,14 @@ simulate() {
     cargo test --profile simulation --locked --quiet --package k3s-model --test membership "$@" -- --include-ignored
 }
 simulate --no-run
+missed=()
 for fault in $faults; do
     first=0
     while true; do
         if found=$(MUSTER_FAULT=$fault MUSTER_FIRST_SEED=$first MUSTER_RUNS=$((${MUSTER_RUNS:-5000} - first)) simulate "${fault%.*}" 2>&1); then
-            die "the simulation does not detect \`$fault\`"
+            say "$fault is not detected"
+            missed+=("$fault")
+            continue 2
         fi
         seed=$(sed -n 's/^seed \([0-9]*\) fails.*/\1/p' <<<"$found")
         # A seed that also fails without the fault proves nothing.
@@ -32,3 +35,4 @@ for fault in $faults; do
     found=$(grep -m 1 -A 1 -E '^seed [0-9]+ fails|panicked at' <<<"$found" | tail -n 1) || die "the simulation did not run with \`$fault\`"
     say "$fault${seed:+, in run $((seed + 1))}: ${found:0:150}"
 done
+[ ${#missed[@]} = 0 ] || die "the simulation does not detect: ${missed[*]}" "MUSTER_RUNS raises the number of runs for each"
