@@ -375,6 +375,9 @@ impl SettingsChange<'_> {
     /// install runs nothing yet.
     pub fn find_in(&self, next: &StagedSettings, running: Option<&StagedSettings>) -> Vec<String> {
         let mut found = Vec::new();
+        if running == Some(next) {
+            return found;
+        }
         for group in SettingsGroup::ROLLED_OUT {
             let changes = self.after.changes(self.before, group, self.role);
             if changes.is_empty() {
