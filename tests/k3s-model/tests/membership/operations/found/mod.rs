@@ -3,11 +3,14 @@
 mod changes;
 mod cluster_restores;
 mod dead_ends;
+mod joins;
 mod later_installs;
 mod old_copies;
 mod quorum;
+mod removals;
 mod restores;
 mod settings;
+mod updates;
 
 use super::random::{PARTLY_JOINED, check_variations, install, play};
 use crate::site::faults::Fault::*;

@@ -163,3 +163,68 @@ fn a_removed_server_that_joins_with_its_old_grant_is_approved_and_not_restarted(
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_power_cut_just_after_a_boot_keeps_its_permit() {
+    check(
+        Shape::new(3, 1),
+        &[
+            Suffer(PowerOff(2)),
+            Ask(Upgrade),
+            Suffer(EndAll),
+            Suffer(SlowStops { seconds: 36 }),
+            AwaitProgress(9),
+            Ask(Node(NodeAction::CutPower, 2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn no_hint_powers_off_a_server_that_the_quorum_needs() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Suffer(PowerOff(2)),
+            Wait(29),
+            Ask(NewPc(2)),
+            Suffer(RestartProvisioner),
+            AwaitProgress(2),
+            Suffer(DeadDisk(1)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_whose_k3s_has_just_crashed_is_not_lost_anyway() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(180),
+            Suffer(DeadMachine(1)),
+            AwaitProgress(8),
+            Suffer(KillK3s(2)),
+            Wait(6),
+            Ask(Node(NodeAction::CutPower, 2)),
+        ],
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_server_that_is_starting_after_a_blackout_is_not_lost_anyway() {
+    check(
+        Shape::new(3, 0),
+        &[
+            Ask(RemoveAndErase(0)),
+            AwaitProgress(5),
+            AwaitProgress(4),
+            Suffer(Blackout { switch_s: 0, has_links: false }),
+            AwaitProgress(10),
+            Wait(5),
+            Ask(Node(NodeAction::CutPower, 2)),
+        ],
+    );
+}
