@@ -12,6 +12,10 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Child;
 
+/// etcd panics with this if it gets a status request between applying its own removal and stopping. The stand-in sends one
+/// every two seconds.
+const REMOVED_PANIC: &str = "failed to find local ID in cluster members";
+
 /// The running etcd.
 pub struct Etcd {
     child: Child,
@@ -29,7 +33,7 @@ impl Etcd {
             tokio::task::spawn_local(async move {
                 let mut lines = BufReader::new(stderr).lines();
                 while let Ok(Some(line)) = lines.next_line().await {
-                    if line.contains(texts::PERMANENTLY_REMOVED) {
+                    if line.contains(texts::PERMANENTLY_REMOVED) || line.contains(REMOVED_PANIC) {
                         removed.set(true);
                     }
                     log::raw(&line);
