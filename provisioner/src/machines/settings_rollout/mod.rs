@@ -81,6 +81,9 @@ impl<'a> SettingsRollout<'a> {
                 return self.await_new_verdict(tx, trial.clone());
             }
         }
+        if trial.is_none() {
+            self.drop_reverted_for_upgrade(tx, machine, status)?;
+        }
         let is_retry_due = self.is_retry_due(tx, name)?;
         if tx.get(HELD_SETTINGS, &held_key(name))?.is_none() && !is_retry_due && trial.is_none() {
             return Ok(());

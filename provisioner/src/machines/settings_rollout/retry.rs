@@ -122,6 +122,27 @@ impl SettingsRollout<'_> {
         }
         edit_failures(tx, |all| all.push(failure))
     }
+
+    /// An upgrade's manifest lacks the options that its node has reverted. They must not return if it ends before its switch.
+    pub(super) fn drop_reverted_for_upgrade(
+        &self,
+        tx: &mut Tx,
+        machine: &MachineConfig,
+        status: &Status,
+    ) -> Result<(), StoreError> {
+        if list_reverted(status).is_empty() || self.cluster.record().upgrade_of(&machine.name).is_none() {
+            return Ok(());
+        }
+        let mut kept = kept_settings(tx, &self.cx.config, machine, &machine_row(tx, &machine.name)?)?;
+        let mut running = kept.clone();
+        for own in list_failures(tx)?.iter().filter(|it| it.node == machine.name) {
+            if !own.tried.changes_datastore(&own.previous) {
+                own.change().withhold(&mut running, Some(&own.previous));
+            }
+        }
+        kept.copy_group(SettingsGroup::K3s, &running);
+        hold(tx, &self.cx.config, machine, kept)
+    }
 }
 
 pub(super) fn list_reverted(status: &Status) -> &[String] {

@@ -128,3 +128,28 @@ fn an_install_falls_back_to_an_image_that_has_worked() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_cancelled_upgrade_does_not_bring_back_a_proxy_that_failed_outside_a_trial() {
+    check(
+        NEW_CLUSTER,
+        &[
+            Wait(35),
+            Ask(Upgrade),
+            Wait(7),
+            Ask(AddFatal(Harm::StopsK3s)),
+            Wait(4),
+            Ask(AddFatal(Harm::BreaksProxy)),
+            AwaitProgress(14),
+            AwaitProgress(5),
+            Ask(Upgrade),
+            AwaitProgress(2),
+            AwaitProgress(6),
+            Ask(UpgradeWithOption),
+            Wait(2),
+            Ask(Node(Cancel, 4)),
+            Wait(23),
+        ],
+    );
+}
