@@ -463,6 +463,7 @@ fn admitted_sync(
         step.handle(Event::UpdateFailed { node: name, system: failed.system })?;
     }
     step.follow_later_upgrade(name, request)?;
+    step.repeat_lost_upgrade(name)?;
     let gate = request.server.as_ref().map_or(&GateRecord::Fresh, |it| &it.record);
     step.end_finished_reinstall(name, request.installed, gate)?;
     step.end_restored_change(name, |change| request.installed < Some(change.fence))?;

@@ -153,3 +153,9 @@ fn a_cancelled_upgrade_does_not_bring_back_a_proxy_that_failed_outside_a_trial()
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_worker_whose_clone_got_its_upgrade_is_upgraded_too() {
+    check(WITH_ADOPTED, &[Ask(Upgrade), Suffer(PowerOff(3)), Suffer(CloneWorker(3)), Wait(138)]);
+}
