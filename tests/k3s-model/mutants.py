@@ -63,8 +63,6 @@ FAULTS = [
      "(Some(kind), _) => self.may_begin(", "(Some(_), _) if FAULT => {} @"),
     ("random_requests.a-worker-keeps-its-node", CLUSTER + "phases.rs",
      "Self::Member => Some(Self::Node)", "@.filter(|_| !FAULT)"),
-    ("random_requests.a-rollout-goes-on-after-a-rollback", CLUSTER + "change/system.rs",
-     "next.to.is_rollback() && next.node", "(FAULT || next.to.is_rollback()) && next.node"),
     ("random_requests.the-gate-makes-a-cluster", NODE + "k3s/gate/decide.rs",
      "let Some(grant) = grant else {",
      "@ if FAULT { return Ok(Allowed { mode: StartMode::Init { nonce: [0; 16] }, to_save: saved.clone() }); }"),
@@ -78,6 +76,9 @@ FAULTS = [
      "TeardownRow::delete(self.tx)?;", "if FAULT { return Ok(()); } @"),
     ("random_requests.an-edited-manifest-is-not-applied", "provisioner/src/workloads/stored.rs",
      "old.digest == *digest &&", "FAULT || @"),
+    # In random runs, `note_failure` stops the rollout too.
+    ("stops_the_roll_out.a-rollout-goes-on-after-a-rollback", CLUSTER + "change/system.rs",
+     "next.to.is_rollback() && next.node", "(FAULT || next.to.is_rollback()) && next.node"),
     # For the tests of pairs and cancels.
     ("no_pair.a-power-cut-is-forgotten", CLUSTER + "controller/requests.rs",
      "Request::CutPower(node) => {", "Request::CutPower(_) if FAULT => {} @"),
