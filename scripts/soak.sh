@@ -16,8 +16,6 @@ export MUSTER_SOAK=1
 export MUSTER_CUTS=${MUSTER_CUTS:-50000}
 say "the simulation, with new seeds"
 scripts/simulate.sh
-say "the simulation must detect each fault that is put into the product"
-tests/k3s-model/mutants.sh
 say "$MUSTER_CUTS installs with random power cuts"
 cargo test --locked --config 'profile.dev.package.muster-agent.opt-level=2' --package muster-agent --test all -- --include-ignored install::powercut
 say "fuzzing our own parsers, two minutes each"
@@ -83,3 +81,5 @@ make package IMAGES=x86_64
 scripts/lintian.sh target/packages
 scripts/first-steps.sh
 cargo test --locked --package system-tests --test all -- --include-ignored --nocapture --test-threads 1 hosts::
+say "the simulation must detect each fault that is put into the product"
+tests/k3s-model/mutants.sh
