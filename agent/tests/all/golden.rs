@@ -96,3 +96,12 @@ fn the_trials_boots_and_kata_files_that_de19932f_recorded_are_read() {
     assert_eq!(load::<Boots>("boots").unclean, [1_798_514_684]);
     assert_eq!(load::<Contents>("kata/4.1.0/.muster-contents").files.len(), 3);
 }
+
+#[test]
+fn the_trial_that_failed_under_5f63e8dc_is_still_failed() {
+    let saved =
+        include_bytes!("../../../tests/samples/5f63e8dc/nodes/mini-pc-4/var/lib/muster/settings-trials");
+    let trials: SettingsTrials = muster_protocol::wire::decode(saved).unwrap();
+    let failures = Vec::from_iter(trials.trials.into_iter().flatten().filter_map(|trial| trial.failure));
+    assert!(matches!(&failures[..], [failure] if failure.contains("kubelet-arg")), "{failures:?}");
+}

@@ -134,7 +134,11 @@ mod tests {
 
     #[test]
     fn a_machine_that_an_earlier_release_adopted_can_be_given_back() {
-        for (commit, node) in [("1d96fe6c", "nodes/dgx-spark-1"), ("d9ec3ee4", "nodes/rtx-host-1")] {
+        for (commit, node) in [
+            ("1d96fe6c", "nodes/dgx-spark-1"),
+            ("d9ec3ee4", "nodes/rtx-host-1"),
+            ("5f63e8dc", "nodes/spark-1"),
+        ] {
             let journal = Journal::load(&sample_of(commit, node)).unwrap().unwrap();
             assert!(journal.has_created("/usr/local/bin/k3s") && !journal.leaving);
         }

@@ -12,6 +12,7 @@ use crate::recovery::snapshot::{self, FoundSnapshot};
 use crate::store::Store;
 use crate::store::keys::{read_online, read_trust};
 use crate::store::state_dir::StateDir;
+use muster_protocol::ids::Digest;
 use muster_protocol::keys::SecretKey;
 use muster_protocol::roster::Operator;
 use muster_protocol::snapshot::SnapshotKeys;
@@ -20,7 +21,8 @@ use std::process::Command;
 use tempfile::TempDir;
 
 /// Each release's commit, and how many machines its cluster has.
-const RELEASES: [(&str, usize); 4] = [("e636d78", 4), ("1d96fe6c", 7), ("d9ec3ee4", 6), ("de19932f", 4)];
+const RELEASES: [(&str, usize); 5] =
+    [("e636d78", 4), ("1d96fe6c", 7), ("d9ec3ee4", 6), ("de19932f", 4), ("5f63e8dc", 5)];
 const NOW: Now = Now { mono_ms: 1_000, unix_ms: 2_000_000_000_000, clock: true };
 
 /// A copy of one release's samples.
@@ -139,4 +141,41 @@ fn the_cluster_of_de19932f_keeps_its_alerts_virtual_ip_and_timers() {
     assert!(core.notifier().settings().unwrap().webhook.is_some());
     assert_eq!(core.status(NOW).unwrap().cluster.vip.as_deref(), Some("10.77.0.10"));
     assert!(core.cx.config.k3s.fast_failover);
+}
+
+#[test]
+fn the_cluster_of_5f63e8dc_keeps_its_manifests() {
+    let samples = Samples::of("5f63e8dc");
+    let core = samples.open(&samples.state());
+    let files = Vec::from_iter(core.describe_workloads().unwrap().listings.into_values().flatten());
+    assert_eq!(Vec::from_iter(files.iter().map(|file| &file.name)), ["apps/web.yaml", "traefik.yaml"]);
+    for file in files {
+        let written = std::fs::read(samples.0.path().join("muster").join(&file.name)).unwrap();
+        assert_eq!(file.digest, Digest::of(&written));
+        let packed = core.read_workload(file.digest).unwrap().unwrap();
+        assert_eq!(zstd::decode_all(&packed.0[..]).unwrap(), written);
+    }
+    assert_eq!(core.cx.config.workloads[1].namespace.as_deref(), Some("shop"));
+}
+
+#[test]
+fn the_cluster_of_5f63e8dc_keeps_its_operators_without_the_removed_one() {
+    let samples = Samples::of("5f63e8dc");
+    let operators = samples.open(&samples.state()).list_operators(NOW).unwrap().operators;
+    let listed = Vec::from_iter(operators.iter().map(|it| format!("{} {}", it.access, it.name)));
+    assert_eq!(listed, ["administrator admin", "administrator alice", "reader bob"]);
+}
+
+#[test]
+fn the_rollout_of_5f63e8dc_stays_paused_and_failed() {
+    let samples = Samples::of("5f63e8dc");
+    let mut core = samples.open(&samples.state());
+    core.tick(NOW).unwrap();
+    let saved = include_str!("../../../../tests/samples/5f63e8dc/muster/xdg/muster/home/status.json");
+    for status in [core.status(NOW).unwrap(), serde_json::from_str(saved).unwrap()] {
+        let status = serde_json::to_value(status).unwrap();
+        assert_eq!(status["cluster"]["permits"]["paused"], serde_json::json!(["settings"]));
+        let worker = &status["machines"][3];
+        assert!(worker["conditions"].to_string().contains("kubelet-arg has stopped here"), "{worker}");
+    }
 }

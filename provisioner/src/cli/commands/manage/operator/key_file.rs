@@ -62,3 +62,18 @@ pub(super) fn import_file(common: &Common, path: &Path) -> Result<(), Failure> {
     ));
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_that_5f63e8dc_wrote_are_read() {
+        let samples = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/samples/5f63e8dc/operators");
+        for name in ["alice", "bob", "carol"] {
+            let text = std::fs::read_to_string(format!("{samples}/home-{name}.operator")).unwrap();
+            let (file, trust) = parse_file(&text).unwrap();
+            assert_eq!((&*trust.cluster_name, file.server.as_deref()), ("home", Some("10.77.0.18:7480")));
+        }
+    }
+}
