@@ -105,11 +105,7 @@ fn unit(text: &str) -> String {
 
 /// The plan, for the operator who is asked.
 pub fn describe(plan: &AdoptPlan, facts: &MachineFacts, trust: &Trust, networks: &[String]) -> String {
-    let mut text = format!(
-        "{} will join the cluster `{}` and keep its OS.\n\nNew:\n",
-        if facts.system.pretty.is_empty() { "This machine" } else { &facts.system.pretty },
-        trust.cluster_name
-    );
+    let mut text = announce_join(facts, trust) + "\n\nNew:\n";
     // Writing to a String has no error path.
     let mut line = |path: &str, what: &str| {
         let _ok = writeln!(text, "  {path:<42} {what}");
@@ -133,16 +129,32 @@ pub fn describe(plan: &AdoptPlan, facts: &MachineFacts, trust: &Trust, networks:
          Not changed: hostname, network, firewall, clock, SSH keys and all other software.\n\
          To undo all of this, run `muster-agent leave` or `muster node remove`.\n",
     );
-    if let Some(firewall) = facts.firewall {
-        let _ok = writeln!(
-            text,
-            "\nThe firewall {firewall} is enabled. The node needs these ports open on the LAN: 7480/udp \
-             (provisioner discovery), 7481/tcp and udp (status), 7482/tcp (metrics), 10250/tcp and 8472/udp \
-             (Kubernetes; 51820/udp instead of 8472 with wireguard-native), and forwarding for {}.",
-            networks.join(" and ")
-        );
-    }
-    text
+    text + &describe_firewall(facts, networks)
+}
+
+/// The same without the list of paths.
+pub fn summarise(facts: &MachineFacts, trust: &Trust, networks: &[String]) -> String {
+    format!(
+        "{}\nIt gets the agent and k3s in {HOME}, their systemd units and links, and a\n\
+         block in {HOSTS}. `muster node remove` undoes all of this.{}",
+        announce_join(facts, trust),
+        describe_firewall(facts, networks)
+    )
+}
+
+fn announce_join(facts: &MachineFacts, trust: &Trust) -> String {
+    let system = if facts.system.pretty.is_empty() { "This machine" } else { &facts.system.pretty };
+    format!("{system} will join the cluster `{}` and keep its OS.", trust.cluster_name)
+}
+
+fn describe_firewall(facts: &MachineFacts, networks: &[String]) -> String {
+    let Some(firewall) = facts.firewall else { return String::new() };
+    format!(
+        "\nThe firewall {firewall} is enabled. The node needs these ports open on the LAN: 7480/udp \
+         (provisioner discovery), 7481/tcp and udp (status), 7482/tcp (metrics), 10250/tcp and 8472/udp \
+         (Kubernetes; 51820/udp instead of 8472 with wireguard-native), and forwarding for {}.\n",
+        networks.join(" and ")
+    )
 }
 
 #[cfg(test)]
@@ -214,6 +226,15 @@ mod tests {
             let digest = Digest::of(unit.as_bytes()).to_string();
             assert!(UNIT_DIGESTS.contains(&&*digest), "{path} has changed: add {digest} to UNIT_DIGESTS");
         }
+    }
+
+    #[test]
+    fn the_summary_is_short_and_still_names_a_firewall() {
+        let summary = |firewall| {
+            summarise(&MachineFacts { firewall, ..MachineFacts::default() }, &Cluster::new().trust, &[])
+        };
+        assert_eq!(summary(None).lines().count(), 3);
+        assert!(summary(Some("ufw")).contains("ufw is enabled"));
     }
 
     #[test]

@@ -66,6 +66,8 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
         leave::by_hand(root)?;
         facts = look(root, &trust, *provisioner)?;
     }
+    // `muster up` sets it. It is no option, because an older agent would refuse that.
+    let is_brief = std::env::var("MUSTER_BRIEF").is_ok_and(|value| value == "true");
     let mut confirmed = None;
     let plan = loop {
         let plan = changes::plan(&facts, &trust, *provisioner, |path| root.exists(path));
@@ -73,6 +75,7 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
         match confirmed.replace(description.clone()) {
             Some(before) if before == description => break plan,
             Some(_) => eprintln!("The machine has changed while the question was open.\n{description}"),
+            None if is_brief => eprintln!("{}", changes::summarise(&facts, &trust, &options.networks)),
             None => eprintln!("{description}"),
         }
         if options.only_plan {
@@ -97,7 +100,9 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<()> {
     if !root.exists(MANIFEST) && std::env::var_os("MUSTER_ADMITS").is_none() {
         eprintln!("The agent is running. Approve its key on the provisioner: muster node approve NAME {key}");
     }
-    println!("{key}");
+    if !is_brief {
+        println!("{key}");
+    }
     Ok(())
 }
 

@@ -61,6 +61,12 @@ pub(crate) struct AdoptArgs {
     /// Do not ask
     #[arg(short, long)]
     pub(crate) yes: bool,
+    /// Only list what adoption changes on the machine
+    #[arg(long)]
+    pub(crate) plan: bool,
+    /// Whether the agent prints a summary in place of that list.
+    #[arg(skip)]
+    is_brief: bool,
 }
 
 /// The agent needs some seconds to find the provisioner.
@@ -92,11 +98,15 @@ pub(crate) fn begin_adoption(
         parts: None,
         timeout: 0,
         yes,
+        plan: false,
+        is_brief: true,
     };
+    print::note(&format!("To list the paths: muster adopt {name} --ssh {} --plan", args.ssh));
     install_agent(common, client, &args, || Ok(ssh)).map(drop)
 }
 
 /// Installs the agent and admits its key. Returns the machine if it had to be declared.
+/// With `--plan`, it ends after the agent has printed its list.
 pub(crate) fn install_agent(
     common: &Common,
     client: &mut Client,
@@ -104,7 +114,9 @@ pub(crate) fn install_agent(
     connect: impl FnOnce() -> anyhow::Result<Remote>,
 ) -> Result<Option<Undeclared>, Failure> {
     let name = &args.name;
-    readopt::finish_removal(client, name)?;
+    if !args.plan {
+        readopt::finish_removal(client, name)?;
+    }
     let status = client.get(routes::STATUS)?;
     let declared = status.machines.iter().find(|machine| machine.name == name.as_str());
     if declared.is_some_and(|machine| !machine.keeps_system) {
@@ -137,7 +149,8 @@ pub(crate) fn install_agent(
     print::note(&format!("sending the agent for {} to {}", host.arch, ssh.target()));
     let trust = wire::encode(&client.credential().trust);
     let networks = networks(&status.cluster.networks);
-    let options = [provisioner(client.at(), host.operator), networks, args.yes.then(|| "--yes".into())];
+    let mode = if args.plan { Some("--plan") } else { args.yes.then_some("--yes") };
+    let options = [provisioner(client.at(), host.operator), networks, mode.map(Into::into)];
     let taints = declared.map(|machine| &*machine.taints).or(new.as_ref().map(Undeclared::taints));
     let ingress = ingress::describe_ingress(&status, name.as_str(), taints.unwrap_or_default());
     run_agent(
@@ -145,9 +158,12 @@ pub(crate) fn install_agent(
         host.is_root,
         &agent,
         &trust,
-        &ingress,
+        &format!("MUSTER_INGRESS={ingress} MUSTER_BRIEF={}", args.is_brief),
         &options.into_iter().flatten().collect::<Vec<_>>(),
     )?;
+    if args.plan {
+        return Ok(None);
+    }
 
     let _interrupt = explain_on_interrupt(format!(
         "the agent keeps running on {name}\nhint: the same command continues; after that, muster node remove {name} undoes it"
@@ -173,7 +189,7 @@ fn run_agent(
     is_root: bool,
     agent: &[u8],
     trust: &[u8],
-    ingress: &str,
+    variables: &str,
     options: &[String],
 ) -> anyhow::Result<()> {
     // A user can write to /tmp, but programs may be forbidden there. They must be allowed in /var/lib, where the agent
@@ -189,7 +205,7 @@ fn run_agent(
             ssh.send(&script, bytes)?;
         }
         let adopt = format!(
-            "MUSTER_ADMITS=1 MUSTER_INGRESS={ingress} {run}/muster-agent adopt --trust {run}/trust {}",
+            "MUSTER_ADMITS=1 {variables} {run}/muster-agent adopt --trust {run}/trust {}",
             options.join(" ")
         );
         ssh.talk(
@@ -411,7 +427,7 @@ mod tests {
             for (is_root, code) in [(true, 0), (false, 3)] {
                 let agent =
                     format!("#!/bin/sh\necho $@ $(cat ${{0%/*}}/trust) >/var/lib/said; exit {code}\n");
-                let done = run_agent(&ssh, is_root, agent.as_bytes(), b"trusted", "off", &["--yes".into()]);
+                let done = run_agent(&ssh, is_root, agent.as_bytes(), b"trusted", "A=b", &["--yes".into()]);
                 assert_eq!(done.is_ok(), code == 0, "{shell}: {done:?}");
                 let said = std::fs::read_to_string(path("lib/said")).unwrap();
                 assert!(

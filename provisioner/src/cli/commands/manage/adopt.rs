@@ -11,9 +11,15 @@ use crate::cli::terminal::print;
 use crate::cluster::reasons::Wait;
 
 pub(crate) fn run(common: &Common, args: &AdoptArgs) -> Result<(), Failure> {
-    offer_update(common, args.yes)?;
+    if !args.plan {
+        offer_update(common, args.yes)?;
+    }
     let (name, mut client) = (&args.name, Client::new(common)?);
     let new = install_agent(common, &mut client, args, || Remote::new(&args.ssh, args.port))?;
+    if args.plan {
+        print::note("Nothing was changed.");
+        return Ok(());
+    }
     new.iter().try_for_each(|new| new.check_files(&mut client))?;
     match client.get(routes::STATUS)?.cluster.missing_servers {
         0 => wait_until_ready(&mut client, name, args.timeout),

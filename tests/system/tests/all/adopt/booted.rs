@@ -69,6 +69,9 @@ fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
         "{refused}"
     );
     machine.put("etc/cgroup.controllers", b"cpuset cpu io memory pids\n");
+    let only_plan = ["adopt", NAME, "--ssh", ADMIN, "--plan", "--yes", "--parts", parts.to_str().unwrap()];
+    let list_paths = || cluster.provisioner.check(&only_plan, LIMIT).unwrap().stderr;
+    assert!(list_paths().contains("/var/lib/kubelet") && !machine.path("var/lib/muster").exists());
     let told = adopt(&cluster, "one");
     assert!(told.contains("warning: Muster is not tested with Ubuntu 26.04 LTS"), "{told}");
     let log = cluster.provisioner.log();
@@ -78,6 +81,7 @@ fn a_debian_with_docker_and_a_firewall_is_adopted_and_removed() {
     assert_eq!(run("sudo nft list table inet own"), firewall);
     let told = adopt(&cluster, "one");
     assert!(told.contains("Nothing had to be changed"), "{told}");
+    assert!(list_paths().contains("/var/lib/kubelet"), "`muster up` names this command for later");
     // The rule lasts until the power cut.
     run("sudo nft insert rule inet own input tcp dport 7481 accept");
     let log = cluster.provisioner.must(&["node", "logs", NAME]);
