@@ -159,7 +159,8 @@ versions() { # ARCH PACKAGE...
 closure() { # ARCH PACKAGE...
     choose "$1"
     shift
-    apt-get -qq -s install "$@" | sed -n 's/^Inst \([^ ]*\) (\([^ ]*\) .*/\1 \2/p' | sort
+    # The second word is NAME_VERSION_ARCH.deb. `--simulate` gives the same list, but takes several times as long.
+    apt-get -qq --print-uris install "$@" | sed -n "s/^'[^']*' \([^_]*\)_\([^_]*\)_.*/\1 \2/p" | sed 's/%3a/:/g' | sort
 }
 
 depends() { # ARCH PACKAGE
