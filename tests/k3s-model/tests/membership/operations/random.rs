@@ -2,7 +2,7 @@
 
 use crate::site::steps::{Step, draw_steps, vary_steps};
 use crate::site::{Shape, Site, reach};
-use std::cell::OnceCell;
+use std::cell::{LazyCell, OnceCell};
 use std::time::Instant;
 
 /// The seed chooses.
@@ -25,7 +25,10 @@ pub(super) fn install(shape: Shape) -> Site {
 }
 
 pub(super) fn play(cluster: &Site, steps: &[Step]) -> Site {
-    let mut site = cluster.fork();
+    play_on(cluster.fork(), steps)
+}
+
+pub(super) fn play_on(mut site: Site, steps: &[Step]) -> Site {
     steps.iter().for_each(|step| site.take(*step));
     site.recover();
     site
@@ -67,10 +70,11 @@ fn find_failure(cluster: &Site, steps: Vec<Step>) -> Option<String> {
 }
 
 /// Looks for relatives of a fixed fault, in `MUSTER_VARIATIONS` runs that resemble its steps.
-pub(super) fn check_variations(cluster: &Site, steps: &[Step]) {
+pub(super) fn check_variations(shape: Shape, steps: &[Step]) {
+    let cluster = LazyCell::new(|| install(shape));
     let first = read_number("MUSTER_FIRST_SEED", 0);
     for seed in first..first + read_number("MUSTER_VARIATIONS", 0) {
-        if let Some(failure) = find_failure(cluster, vary_steps(seed, cluster.shape.places(), steps)) {
+        if let Some(failure) = find_failure(&cluster, vary_steps(seed, shape.places(), steps)) {
             panic!("seed {seed} fails, as a variation: {failure}");
         }
     }

@@ -12,13 +12,14 @@ mod restores;
 mod settings;
 mod updates;
 
-use super::random::{PARTLY_JOINED, check_variations, install, play};
+use super::random::{PARTLY_JOINED, check_variations, install, play_on};
 use crate::site::faults::Fault::*;
 use crate::site::owner::edits::Harm;
 use crate::site::owner::requests::Request::*;
 use crate::site::steps::Step::{self, *};
 use crate::site::{Shape, Site};
 use muster::api::node::NodeAction::{self, Cancel};
+use std::sync::{Mutex, PoisonError};
 
 const NEW_CLUSTER: Shape = Shape { voters: 0, ..Shape::new(3, 1) };
 const WITH_ADOPTED: Shape = Shape { adopted: 1, ..Shape::new(3, 1) };
@@ -26,10 +27,20 @@ const NEW_SINGLE: Shape = Shape { voters: 0, ..Shape::new(1, 0) };
 
 #[track_caller]
 fn check(shape: Shape, steps: &[Step]) {
-    let cluster = install(shape);
-    let site = play(&cluster, steps);
+    let site = play_on(fork_installed(shape), steps);
     assert!(site.witness.violation.is_none(), "{}", site.describe());
-    check_variations(&cluster, steps);
+    check_variations(shape, steps);
+}
+
+/// All tests of one process start from copies of the same clusters.
+fn fork_installed(shape: Shape) -> Site {
+    static CLUSTERS: Mutex<Vec<(Shape, Site)>> = Mutex::new(Vec::new());
+    let mut clusters = CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
+    let at = clusters.iter().position(|(installed, _)| *installed == shape).unwrap_or(clusters.len());
+    if at == clusters.len() {
+        clusters.push((shape, install(shape)));
+    }
+    clusters[at].1.fork()
 }
 
 #[test]
