@@ -9,7 +9,7 @@ test-all:  ; @scripts/test.sh
 check:     ; @CARGO_INCREMENTAL=1 scripts/test.sh fmt lint lib
 lab:       ; @scripts/lab.sh --reinstall rtx-host --swap-disk mini-pc-3
 bench:     ; @scripts/bench.sh
-soak:      ; @scripts/soak.sh
+soak:      ; @scripts/soak.sh $(if $(filter-out 0 no,$(RESUME)),--resume) $(PARTS)
 install:   ; @PROVISIONERS="$(PROVISIONERS)" scripts/install-from-source.sh $(IMAGES)
 uninstall: ; @scripts/uninstall.sh
 # These two build `muster` for both architectures or those in PROVISIONERS, and images for both or those in IMAGES. It takes

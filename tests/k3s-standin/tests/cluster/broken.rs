@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::time::Duration;
 
 #[test]
-#[ignore = "slow; needs namespaces, etcd, ethtool, pkill"]
+#[ignore = "soak: it tests only the rig"]
 fn a_killed_learner_is_promoted_and_takes_the_quorum_with_it() {
     let mut lab = Lab::new(2);
     first(&mut lab);
@@ -42,7 +42,7 @@ fn a_killed_learner_is_promoted_and_takes_the_quorum_with_it() {
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, etcd, ethtool, pkill"]
+#[ignore = "soak: it tests only the rig"]
 fn a_removed_server_joins_again_and_a_wiped_first_one_makes_a_second_cluster() {
     let mut lab = Lab::new(4);
     first(&mut lab);
@@ -129,7 +129,7 @@ fn first_again(lab: &mut Lab) {
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, etcd, ethtool, pkill"]
+#[ignore = "soak: it tests only the rig"]
 fn wrong_configs_of_one_server_fail_as_recorded() {
     let mut lab = Lab::new(2);
     lab.config(1, "token: sekret\ncluster-init: true\n");

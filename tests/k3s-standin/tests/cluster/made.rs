@@ -7,7 +7,7 @@ use rig::{lan::address, wait::wait};
 use serde_json::Value;
 
 #[test]
-#[ignore = "slow; needs namespaces, etcd, ethtool, pkill"]
+#[ignore = "soak: it tests only the rig"]
 fn three_servers_and_a_worker_behave_as_recorded() {
     let mut lab = Lab::new(4);
     first(&mut lab);

@@ -44,7 +44,7 @@ fn owner(test: &str) -> (Owner, String) {
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit"]
+#[ignore = "soak: it tests only the rig"]
 fn sigterm_leaves_nothing_behind() {
     netns::require(TOOLS);
     let (mut owner, prefix) = owner("lan-term");
@@ -55,7 +55,7 @@ fn sigterm_leaves_nothing_behind() {
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit"]
+#[ignore = "soak: it tests only the rig"]
 fn the_next_lan_removes_what_a_killed_owner_left() {
     netns::require(TOOLS);
     let (mut owner, prefix) = owner("lan-kill");

@@ -70,7 +70,7 @@ fn program(file: &Path, script: &str) {
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, socat, ssh-keygen, zstd"]
+#[ignore = "soak: it tests only the rig"]
 fn a_machine_that_is_not_ready_fails_the_run_and_is_in_the_report() {
     let test = "a_machine_that_is_not_ready_fails_the_run_and_is_in_the_report";
     netns::require(TOOLS);
@@ -102,7 +102,7 @@ fn a_machine_that_is_not_ready_fails_the_run_and_is_in_the_report() {
 
 /// The status says at once that the machine is ready, so all checks run, and most of them complain.
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, socat, ssh-keygen, zstd"]
+#[ignore = "soak: it tests only the rig"]
 fn a_given_k3s_is_verified_and_held_until_ctrl_c() {
     let test = "a_given_k3s_is_verified_and_held_until_ctrl_c";
     netns::require(TOOLS);
@@ -196,7 +196,7 @@ const CERTIFICATE: &str = "req -x509 -config /dev/null -newkey ec -pkeyopt ec_pa
                            -addext subjectAltName=IP:10.77.0.11,IP:10.77.0.12 -keyout api.key -out api.crt";
 
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, socat, ssh-keygen, zstd, openssl, python3"]
+#[ignore = "soak: it tests only the rig"]
 fn two_servers_are_reinstalled_and_upgraded_while_a_client_writes() {
     let test = "two_servers_are_reinstalled_and_upgraded_while_a_client_writes";
     netns::require(&[TOOLS, &["openssl", "python3"]].concat());

@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    #[ignore = "slow; needs qemu-system-x86_64"]
+    #[ignore = "soak: it tests only the rig"]
     fn firmware_speaks_in_emulation_and_a_dead_guest_does_not() {
         let (code, _) = Firmware::find(Arch::X86_64).expect("OVMF is not installed");
         assert!(speaks(firmware_alone("tcg", code), Duration::from_secs(120)));

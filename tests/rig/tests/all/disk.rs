@@ -34,7 +34,7 @@ fn sectors(disk: &Disk, at: u64) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "slow; needs nbdkit, qemu-io"]
+#[ignore = "soak: it tests only the rig"]
 fn a_machine_reads_what_it_wrote_and_the_disk_tells_where_that_was() {
     let (_folder, disk) = disk();
     let writes = ["write -P 7 1M 3M", "write -z 2M 1M", "discard 3M 64k"];
@@ -46,7 +46,7 @@ fn a_machine_reads_what_it_wrote_and_the_disk_tells_where_that_was() {
 }
 
 #[test]
-#[ignore = "slow; needs nbdkit, qemu-io"]
+#[ignore = "soak: it tests only the rig"]
 fn the_seed_decides_whether_an_unflushed_write_is_kept_torn_or_lost() {
     let (_folder, disk) = disk();
     for (unflushed, new) in [("write -P 2 0 64k", 2), ("discard 0 64k", 0)] {
@@ -69,7 +69,7 @@ fn the_seed_decides_whether_an_unflushed_write_is_kept_torn_or_lost() {
 }
 
 #[test]
-#[ignore = "slow; needs nbdkit, qemu-io"]
+#[ignore = "soak: it tests only the rig"]
 fn a_trap_stops_the_disk_at_the_chosen_write_until_the_power_is_cut() {
     let (_folder, disk) = disk();
     disk.set_trap(MIB..2 * MIB, "AAA", 1024).unwrap();

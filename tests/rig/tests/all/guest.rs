@@ -62,19 +62,19 @@ fn eventually(what: &str, done: impl Fn() -> bool) {
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-x86_64"]
+#[ignore = "soak: it tests only the rig"]
 fn an_empty_x86_machine_asks_the_network() {
     asks_the_network("an_empty_x86_machine_asks_the_network", Arch::X86_64, "qemu-system-x86_64");
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-aarch64"]
+#[ignore = "soak: it tests only the rig"]
 fn an_empty_arm_machine_asks_the_network() {
     asks_the_network("an_empty_arm_machine_asks_the_network", Arch::Aarch64, "qemu-system-aarch64");
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-aarch64"]
+#[ignore = "soak: it tests only the rig"]
 fn a_pulled_cable_stays_pulled_through_a_power_cycle() {
     let test = "a_pulled_cable_stays_pulled_through_a_power_cycle";
     let (folder, lan) = place(test, "qemu-system-aarch64");
@@ -96,7 +96,7 @@ fn a_pulled_cable_stays_pulled_through_a_power_cycle() {
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-aarch64"]
+#[ignore = "soak: it tests only the rig"]
 fn a_lossy_port_drops_what_the_machine_sends() {
     let test = "a_lossy_port_drops_what_the_machine_sends";
     let (folder, lan) = place(test, "qemu-system-aarch64");
@@ -115,7 +115,7 @@ fn a_lossy_port_drops_what_the_machine_sends() {
 }
 
 #[test]
-#[ignore = "slow; needs namespaces, dnsmasq, ethtool, nft, tcpdump, nbdkit, qemu-system-x86_64"]
+#[ignore = "soak: it tests only the rig"]
 fn a_machine_that_is_off_ends_a_wait_at_once() {
     let test = "a_machine_that_is_off_ends_a_wait_at_once";
     let (folder, lan) = place(test, "qemu-system-x86_64");
