@@ -40,7 +40,7 @@ out=$builds/$arch-$key
 lock "node-$arch$for_containers"
 if [ -e "$out/manifest.json" ]; then finished "$out"; exit 0; fi
 
-say "building $out"
+say "building the node image for $arch"
 mkdir -p "$builds"
 work=$(mktemp -d "$builds/.build-XXXXXX")
 trap 'rm -rf "$work"' EXIT

@@ -27,7 +27,7 @@ if [ -e "$out/etc/hostname" ]; then finished "$out"; exit 0; fi
 can_run "$arch"
 mirror=$(debian_mirror debian)
 security=$(debian_mirror debian-security)
-say "building $out (a minute; ten for another architecture)"
+say "building a Debian for adopted machines (a minute; ten for another architecture)"
 rm -rf "$out.partial"
 mkdir -p "$out.partial"
 root=$out.partial
@@ -80,6 +80,6 @@ for timer in apt-daily apt-daily-upgrade dpkg-db-backup e2scrub_all fstrim syste
     ln -sfn /dev/null "$root/etc/systemd/system/$timer.timer"
 done
 publish "$root" "$out"
-say "$(du -sm "$out" | cut -f1) MiB"
+say "the Debian for adopted machines has $(du -sm "$out" | cut -f1) MiB"
 finished "$out"
 forget_old "$cache/machine/$arch-"

@@ -273,6 +273,8 @@ impl Mode {
     /// Checks that this host has what the mode needs. Returns the directory with Kubernetes.
     pub fn requirements(self) -> Result<Option<PathBuf>> {
         let tools = [
+            "atftp",
+            "busybox",
             "dnsmasq",
             "e2fsck",
             "ethtool",

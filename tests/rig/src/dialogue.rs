@@ -91,7 +91,7 @@ pub fn is_question(line: &str) -> bool {
 /// One after the other, so that they get the names of their containers.
 fn power_on(cluster: &Cluster, terminal: &Terminal, machines: &[u8]) {
     for machine in machines.iter().map(|n| cluster.machine(*n)).filter(|machine| !machine.is_on()) {
-        machine.netboot();
+        println!("  [{}]", machine.netboot());
         machine.power_on();
         wait("the machine is listed", || terminal.raw().contains(&mac(machine.n).to_string()));
     }

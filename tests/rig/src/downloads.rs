@@ -39,20 +39,20 @@ fn link_stand_in(dir: &Path, version: &str) {
     }
 }
 
-/// Serves the stand-in as this release of k3s at [`MIRROR`] on this host, with GitHub's paths.
+/// Serves the stand-in as this release of k3s at [`MIRROR`] on this host, with GitHub's paths. Both architectures get the
+/// same files.
 pub fn serve_k3s_release(host: &Netns, dir: &Path, version: &str) -> Child {
     let (files, assets) = (dir.join("files"), dir.join("k3s-io/k3s/releases/download").join(version));
     link_stand_in(&files, version);
     fs::create_dir_all(&assets).unwrap();
-    let (program, arch) =
-        if cfg!(target_arch = "aarch64") { ("k3s-arm64", "arm64") } else { ("k3s", "amd64") };
-    let script = format!(
-        r#"{{ printf %s "$1"; tar -chC "$0" .; }} >{program}
-        tar -cC "$0" standin-version | zstd -q >k3s-airgap-images-{arch}.tar.zst
-        sha256sum k3s* >sha256sum-{arch}.txt"#
-    );
+    let script = r#"{ printf %s "$1"; tar -chC "$0" .; } >k3s
+        tar -cC "$0" standin-version | zstd -q >k3s-airgap-images-amd64.tar.zst
+        sha256sum k3s k3s-*-amd64.* >sha256sum-amd64.txt
+        ln -f k3s k3s-arm64
+        ln -f k3s-airgap-images-amd64.tar.zst k3s-airgap-images-arm64.tar.zst
+        sed 's/k3s$/k3s-arm64/; s/amd64/arm64/' sha256sum-amd64.txt >sha256sum-arm64.txt"#;
     let head = include_str!("../../../images/lab/k3s-head.sh");
-    must(Command::new("sh").current_dir(assets).args(["-ec", &script]).arg(files).arg(head));
+    must(Command::new("sh").current_dir(assets).args(["-ec", script]).arg(files).arg(head));
     let mut server = host.command("python3");
     server.args(["-m", "http.server", "--bind", "127.0.0.1", "8000", "--directory"]).arg(dir);
     or_panic(Child::start_server("the mirror", server, &dir.join("log"), || listens(host, 8000)))
@@ -72,16 +72,13 @@ pub(crate) fn register_kata(provisioner: &Provisioner, dir: &Path) {
 /// Adds a stand-in for this release of Kata to the directory of [`serve_k3s_release`].
 pub fn add_kata_release(dir: &Path, version: &str) {
     let archive = fs::read(pack_kata(dir)).unwrap();
-    let arch = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
-    let name = format!("kata-static-{version}-{arch}.tar.zst");
-    let release = json!({"assets": [{"name": name, "digest": format!("sha256:{}", Digest::of(&archive))}]});
-    for (path, bytes) in [
-        (format!("kata-containers/kata-containers/releases/download/{version}/{name}"), archive),
-        (
-            format!("repos/kata-containers/kata-containers/releases/tags/{version}"),
-            release.to_string().into(),
-        ),
-    ] {
+    let names = ["amd64", "arm64"].map(|arch| format!("kata-static-{version}-{arch}.tar.zst"));
+    let digest = format!("sha256:{}", Digest::of(&archive));
+    let release = json!({"assets": names.each_ref().map(|name| json!({"name": name, "digest": digest}))});
+    let releases = "kata-containers/kata-containers/releases";
+    let archives = names.map(|name| (format!("{releases}/download/{version}/{name}"), archive.clone()));
+    let description = (format!("repos/{releases}/tags/{version}"), release.to_string().into());
+    for (path, bytes) in archives.into_iter().chain([description]) {
         fs::create_dir_all(dir.join(&path).parent().unwrap()).unwrap();
         fs::write(dir.join(path), bytes).unwrap();
     }

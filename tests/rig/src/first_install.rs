@@ -9,6 +9,7 @@ use crate::downloads::{MIRROR, add_kata_release, serve_k3s_release};
 use crate::lan::{address, dhcp, mac};
 use crate::programs::{built, node_image, strip};
 use crate::wait::wait;
+use muster_protocol::ids::Arch;
 use netns::{Netns, must};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -17,8 +18,9 @@ use std::process::Command;
 
 /// The machine that has Windows.
 pub const WINDOWS: u8 = 2;
-/// The hosts that keep their OS. The first two stand in for DGX Sparks, but have this host's architecture and no GPU.
-pub const ADOPTED: [u8; 3] = [5, 6, RTX_HOST];
+/// The hosts that keep their OS.
+pub const ADOPTED: [u8; 3] = [SPARKS[0], SPARKS[1], RTX_HOST];
+const SPARKS: [u8; 2] = [5, 6];
 const RTX_HOST: u8 = 7;
 
 /// Makes a running host pretend to have a GPU. These mounts exist only in the container.
@@ -27,33 +29,47 @@ pub const ADD_GPU: &str = "for d in /sys/bus /sys/module /proc/driver; do mount 
     cd /sys/bus/pci/devices/0000:01:00.0; echo 0x10de >vendor; echo 0x2684 >device; echo 0x030000 >class
     touch /proc/driver/nvidia/gpus/0000:01:00.0/information /usr/bin/nvidia-container-runtime";
 
-/// Adds four PCs that are off, and three hosts that run. Files stand in for KVM and, if there are pods, for a GPU.
+/// Adds four PCs that are off, and three hosts that begin to boot. [`equip_adopted_hosts`] completes those.
 pub fn add_seven_machines(cluster: &mut Cluster, kubernetes: Option<&PathBuf>) {
     add_machines(cluster, kubernetes);
     for pc in &cluster.containers {
         KVM_DEVICES.iter().for_each(|device| pc.put(device, b""));
     }
-    add_running_hosts(cluster, &ADOPTED, kubernetes);
-    for n in ADOPTED {
-        cluster.machine(n).run(&format!("cd / && touch {}", KVM_DEVICES.join(" ")));
-    }
-    if kubernetes.is_some() {
-        cluster.machine(RTX_HOST).run(ADD_GPU);
+    start_hosts(cluster, &ADOPTED, kubernetes);
+}
+
+/// Makes them two DGX Sparks and an RTX host, once they run. Files stand in for KVM and, if there are pods, for GPUs.
+pub fn equip_adopted_hosts(cluster: &Cluster) {
+    for host in ADOPTED.map(|n| cluster.machine(n)) {
+        wait_until_booted(host);
+        host.run(&format!("cd / && touch {}", KVM_DEVICES.join(" ")));
+        let has_gpu = host.kubernetes.is_some();
+        if SPARKS.contains(&host.n) {
+            host.mount_spark_hardware(has_gpu);
+        } else if has_gpu {
+            host.run(ADD_GPU);
+        }
     }
 }
 
 /// Adds hosts with their own OS, and returns when they have booted.
 pub fn add_running_hosts(cluster: &mut Cluster, numbers: &[u8], kubernetes: Option<&PathBuf>) {
+    start_hosts(cluster, numbers, kubernetes);
+    numbers.iter().for_each(|n| wait_until_booted(cluster.machine(*n)));
+}
+
+fn start_hosts(cluster: &mut Cluster, numbers: &[u8], kubernetes: Option<&PathBuf>) {
     for n in numbers {
         let host = add_undeclared(cluster, *n, Disk::Kept, kubernetes);
         host.disable_firewall();
         host.power_on();
     }
-    for host in numbers.iter().map(|n| cluster.machine(*n)) {
-        let has_booted =
-            || host.inside("systemctl").args(["is-active", "ssh"]).output().unwrap().status.success();
-        wait(&format!("{} runs", address(host.n)), has_booted);
-    }
+}
+
+fn wait_until_booted(host: &Container) {
+    let has_booted =
+        || host.inside("systemctl").args(["is-active", "ssh"]).output().unwrap().status.success();
+    wait(&format!("{} runs", address(host.n)), has_booted);
 }
 
 /// Adds four PCs that are off, and the LAN's DHCP server.
@@ -88,9 +104,11 @@ pub fn write_dist(dist: &Path) {
     std::fs::hard_link(built("muster"), dist.join("muster")).unwrap();
 }
 
-/// Adoption runs the agent, so the placeholder of [`write_dist`] does not do.
+/// Adoption runs the agent, so the placeholder of [`write_dist`] does not do. Both architectures get this host's.
 pub fn add_real_agent(dist: &Path) {
-    strip("muster-agent", &dist.join(format!("muster-agent-{}", std::env::consts::ARCH)));
+    for arch in Arch::ALL {
+        strip("muster-agent", &dist.join(format!("muster-agent-{arch}")));
+    }
 }
 
 /// Serves stand-ins for this k3s and for the default Kata on `host`.

@@ -38,6 +38,11 @@ pub fn built(name: &str) -> PathBuf {
     program
 }
 
+/// The agent of installed containers: `MUSTER_TEST_AGENT`, or else the one that cargo has built.
+pub(crate) fn node_agent() -> PathBuf {
+    named("MUSTER_TEST_AGENT").unwrap_or_else(|| built("muster-agent"))
+}
+
 /// Copies a program of this workspace without its debug information, which would only be copied again and again.
 pub fn strip(name: &str, to: &Path) {
     strip_file(&built(name), to);

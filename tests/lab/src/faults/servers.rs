@@ -13,7 +13,7 @@ pub(super) fn start(site: &mut Site, kubernetes: Option<PathBuf>) -> Result<()> 
         programs::debian_machine().context("scripts/parts.sh builds it")?;
         let server = site.add_container(declared, Disk::Blank)?;
         // Its trust file comes with the boot image.
-        server.netboot();
+        server.try_netboot("--http-boot")?;
         server.kubernetes.clone_from(&kubernetes);
         server.power_on();
     }

@@ -15,6 +15,8 @@ pub const TRUST: &str = "etc/muster/trust";
 pub const KEEPS_ENTRIES: &str = "firmware-keeps-entries";
 /// If this file exists, the firmware and the installer claim to be arm64. It replaces `/proc/sys/kernel/arch`.
 pub const CLAIMS_ARM64: &str = "claims-arm64";
+/// Names the directory with which `boot-machine` compares a boot file.
+pub const ARTIFACTS_VARIABLE: &str = "BOOT_MACHINE_ARTIFACTS";
 pub const DISK: &str = "dev/nvme0n1";
 /// A second disk, if [`Container::add_data_disk`] has put it in.
 pub const DATA_DISK: &str = "dev/sda";
@@ -56,9 +58,24 @@ impl Container {
         self.copy_program("e2fsck");
     }
 
-    /// Downloads the boot image that the LAN offers to it, as firmware does. Its next boot has that image's trust file.
-    pub fn netboot(&self) {
-        must(self.command(built("boot-machine")).arg("--netboot").arg(&self.dir).arg(self.n.to_string()));
+    /// Downloads the boot image that the LAN offers to it by PXE. Its next boot has that image's trust file. Returns one line
+    /// about it.
+    #[track_caller]
+    pub fn netboot(&self) -> String {
+        crate::or_panic(self.try_netboot("--pxe-boot"))
+    }
+
+    /// The same with `--pxe-boot` or `--http-boot`.
+    pub fn try_netboot(&self, method: &str) -> anyhow::Result<String> {
+        let mut command = self.command(built("boot-machine"));
+        // It is missing if the provisioner runs on one of the machines.
+        let artifacts = self.dir.with_file_name("provisioner/state/artifacts");
+        command.envs(artifacts.exists().then_some((ARTIFACTS_VARIABLE, artifacts)));
+        let output = command.arg(method).arg(&self.dir).env("RUST_LIB_BACKTRACE", "0").output()?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        let cause = error.trim().trim_start_matches("Error: ");
+        anyhow::ensure!(output.status.success(), "{} cannot boot from the network: {cause}", self.name);
+        Ok(format!("{} {}", self.name, String::from_utf8_lossy(&output.stdout).trim()))
     }
 
     pub fn pose_as_spark(&self) {

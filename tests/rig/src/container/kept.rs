@@ -10,10 +10,22 @@ use std::process::Command;
 /// The address in the original's network configuration.
 const ADDRESS: &str = "10.77.0.14/24";
 
+/// Copies the current directory to `$0`. Large programs and libraries, which nothing changes in place, become hard links if
+/// the file system allows that.
+const COPY_SYSTEM: &str = r#"set -o pipefail; mkdir -p "$0"
+    large=$(find ./usr -type f -size +512k)
+    tar -c --numeric-owner --no-wildcards --exclude-from=<(echo "$large") . | tar -xpC "$0" --numeric-owner
+    cp -al --parents $large "$0" 2>/dev/null || cp -a --remove-destination --parents $large "$0""#;
+
 impl Container {
     pub(super) fn copy_debian(&self) {
         let original = debian_machine().expect("tests/system/machine.sh builds it");
-        must(Command::new("cp").args(["-aT", "--reflink=auto"]).args([&original, &self.dir]));
+        must(
+            Command::new("bash")
+                .args(["-ec", COPY_SYSTEM])
+                .arg(std::path::absolute(&self.dir).unwrap())
+                .current_dir(original),
+        );
         let network = self.path("etc/systemd/network/lan.network");
         let text = fs::read_to_string(&network).unwrap();
         assert!(text.contains(ADDRESS), "{text}");
@@ -37,6 +49,21 @@ impl Container {
                   ExecStopPost=mount --bind /etc/cgroup.controllers /sys/fs/cgroup/cgroup.controllers\n",
             );
         }
+    }
+
+    /// Gives the running machine a DGX Spark's recorded hardware and architecture.
+    pub fn mount_spark_hardware(&self, has_gpu: bool) {
+        let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/../../agent/tests/fixtures");
+        self.put("opt/spark/pose.sh", include_bytes!("../../pose-as-spark.sh"));
+        for (from, to) in
+            [("machines/dgx-spark", "opt/spark/machine"), ("gpu/dgx-spark-works", "opt/spark/gpu")]
+        {
+            must(Command::new("cp").arg("-R").arg(format!("{fixtures}/{from}")).arg(self.path(to)));
+        }
+        self.run(&format!(
+            "chmod -R a+rX /opt/spark; sh /opt/spark/pose.sh {}",
+            if has_gpu { "gpu" } else { "" }
+        ));
     }
 
     /// Replaces its whole system with a new copy.

@@ -24,6 +24,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Mutex;
@@ -61,7 +62,7 @@ impl Container {
     pub fn new(lan: &Lan, parent: &Path, declared: &Declared, n: u8, disk: Disk) -> Result<Self> {
         let (name, mac) = (declared.name.clone(), declared.mac.first().context("a machine has a NIC")?);
         let (netns, dir) = (lan.plug(&name, mac)?, parent.join(&name));
-        let (boot, agent) = (built("boot-machine"), built("muster-agent"));
+        let (boot, agent) = (built("boot-machine"), programs::node_agent());
         fs::create_dir_all(&dir)?;
         let new =
             Self { name, n, disk, netns, dir, boot, agent, kubernetes: None, processes: Mutex::default() };
@@ -155,6 +156,10 @@ impl Container {
     pub fn put(&self, path: &str, bytes: &[u8]) {
         let path = self.path(path);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
+        // A large file of a kept system is a hard link into the cache.
+        if path.metadata().is_ok_and(|file| file.nlink() > 1) {
+            fs::remove_file(&path).unwrap();
+        }
         fs::write(path, bytes).unwrap();
     }
 

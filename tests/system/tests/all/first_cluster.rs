@@ -1,7 +1,8 @@
-//! The cluster of `make test`: the shortest way from empty disks to pods.
+//! The cluster of `make test`: the shortest way from a network boot to pods.
 
 use rig::cluster::{Cluster, Mode};
 use rig::config::{Config, name};
+use rig::container::blank::TRUST;
 use rig::programs::KUBERNETES;
 use rig::status::Machine;
 
@@ -10,7 +11,13 @@ use rig::status::Machine;
 fn three_servers_and_a_worker_install_themselves_and_run_pods() {
     let cluster = Cluster::new(Mode::Full(KUBERNETES), Config::new(3, 1));
     cluster.note("powering on four containers with empty disks; k3s is a stand-in around real Kubernetes");
-    cluster.power_on();
+    cluster.note("each needs its boot file to start, although no firmware runs that file");
+    for machine in &cluster.containers {
+        // It must come with the boot file.
+        std::fs::remove_file(machine.path(TRUST)).unwrap();
+        cluster.note(&machine.netboot());
+        machine.power_on();
+    }
     for node in (1..=4).map(name) {
         cluster.wait_for(&node, &format!("{node} is ready"), Machine::is_ready);
     }

@@ -1,4 +1,4 @@
-//! Plays the firmware of a container machine: loads a boot image by UEFI HTTP boot, or from the disk.
+//! Plays the firmware of a container machine: picks a boot image on the disk, and loads it.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use muster::image::uki;
@@ -8,33 +8,9 @@ use muster_agent::efi::bootentry::Variables;
 use muster_agent::efi::efivars::{Efivars, GLOBAL};
 use muster_agent::update::esp::{BootDirectory, Esp};
 use muster_protocol::build_id::{self, BuildId};
-use muster_protocol::dhcp::{MessageType, Op, Packet, code};
-use muster_protocol::ids::Mac;
-use netns::said;
-use rig::container::blank::{CLAIMS_ARM64, KEEPS_ENTRIES, TRUST};
-use rig::lan::PROVISIONER;
+use rig::container::blank::{KEEPS_ENTRIES, TRUST};
 use std::fs;
-use std::net::{Ipv4Addr, UdpSocket};
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
-
-/// Downloads the boot image that someone offers to machine `n`. The next boot has its trust file, and takes its kernel for
-/// the one that runs.
-pub(crate) fn netboot(root: &Path, n: u8) -> anyhow::Result<()> {
-    let ip = |line: &str| said(Command::new("ip").args(line.split(' ')));
-    // Firmware gets an address by DHCP. These are not in the range of the LAN's server.
-    ip(&format!("address add 10.77.0.{}/24 dev eth0", 200 + n))?;
-    ip(&format!("route add default via {PROVISIONER}"))?;
-    // The numbers of UEFI HTTP boot on arm64 and x86-64.
-    let architecture = if root.join(CLAIMS_ARM64).exists() { 19 } else { 16 };
-    let url = boot_file(architecture, fs::read_to_string(root.join("sys/class/net/eth0/address"))?.parse()?);
-    let file = root.join("boot.efi");
-    said(Command::new("curl").args(["--fail", "--silent", "--show-error", "--output"]).arg(&file).arg(url))?;
-    ip("address flush dev eth0")?;
-    load(root, &fs::read(file)?);
-    Ok(())
-}
 
 /// Loads the boot image that `BootNext` names, and deletes that variable. Without it, loads the one that systemd-boot would.
 pub(crate) fn load_from_disk(root: &Path, disk: &mut dyn Disk, plan: &Plan) -> anyhow::Result<()> {
@@ -76,38 +52,13 @@ fn drop_unlisted_entries(variables: &mut dyn Variables) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Gives the machine what its boot takes from a boot image.
-fn load(root: &Path, image: &[u8]) {
+/// Gives the machine what its boot takes from a boot image: the trust file, and the versions.
+pub(crate) fn load(root: &Path, image: &[u8]) {
     let section = |name| uki::section(image, name).unwrap().unwrap();
     let build = BuildId::find(section(".osrel")).map(|build| build.line()).unwrap_or_default();
     fs::write(root.join("kernel-release"), section(".uname")).unwrap();
     fs::write(root.join(TRUST), trust(section(".initrd"))).unwrap();
     fs::write(root.join(build_id::FILE), build).unwrap();
-}
-
-/// Asks until a boot server answers. Returns the URL that it names.
-fn boot_file(architecture: u8, mac: Mac) -> String {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 68)).unwrap();
-    socket.set_broadcast(true).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
-    let mut question = Packet::new(Op::Request, 0x1234_5678, mac);
-    question.broadcast = true;
-    question
-        .options
-        .set_message(MessageType::Discover)
-        .set(code::VENDOR_CLASS, format!("HTTPClient:Arch:{architecture:05}:UNDI:003001").as_bytes())
-        .set(code::ARCHITECTURE, &[0, architecture]);
-    let mut buffer = [0; 2000];
-    loop {
-        socket.send_to(&question.encode(), (Ipv4Addr::BROADCAST, 67)).unwrap();
-        // The router answers, too, but names no file.
-        while let Ok(length) = socket.recv(&mut buffer) {
-            let answer = Packet::decode(&buffer[..length]).ok().filter(|answer| answer.mac == mac);
-            if let Some(url) = answer.as_ref().and_then(|answer| answer.options.text(code::BOOT_FILE)) {
-                return url.to_owned();
-            }
-        }
-    }
 }
 
 /// The trust file is in the last archive of the initramfs, which is not compressed.

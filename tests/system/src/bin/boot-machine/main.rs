@@ -9,14 +9,16 @@
 //!                                                     it boots again unless that switches it off
 //!     boot-machine FOLDER AGENT NSPAWN SYSTEM IMAGE   only starts this node image in a container, after `--seed`
 //!     boot-machine --seed FOLDER TRUST N SERIAL       asks for an install order, and writes only the data partition's files
-//!     boot-machine --netboot FOLDER N                 downloads the boot image that the LAN offers
+//!     boot-machine --pxe-boot|--http-boot FOLDER      loads the boot image that the LAN offers, for the next boot
 
-/// Loads boot images, from the network or the disk.
+/// Loads boot images.
 mod firmware;
+/// Downloads a boot image.
+mod netboot;
 /// Installs a machine into a directory.
 mod seed;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use firmware::load_from_disk;
 use muster_agent::clock::uptime_ms;
 use muster_agent::disk::blockdev::BlockDevice;
@@ -28,12 +30,13 @@ use muster_agent::log::Log;
 use muster_agent::state::Root;
 use muster_agent::update::guard::Heartbeat;
 use muster_protocol::marker::MarkerState;
+use netboot::{BootMethod, fetch_boot_image};
 use netns::{said as run, stop};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::chroot;
-use rig::container::blank::{CLAIMS_ARM64, DATA_DISK, DISK, KVM_DEVICES};
+use rig::container::blank::{ARTIFACTS_VARIABLE, CLAIMS_ARM64, DATA_DISK, DISK, KVM_DEVICES};
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
@@ -41,7 +44,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-const USAGE: &str = "usage: boot-machine FOLDER [AGENT NSPAWN SYSTEM [IMAGE]] | --seed FOLDER TRUST N SERIAL | --netboot FOLDER N";
+const USAGE: &str = "usage: boot-machine FOLDER [AGENT NSPAWN SYSTEM [IMAGE]] | --seed FOLDER TRUST N SERIAL | --pxe-boot FOLDER | --http-boot FOLDER";
 /// Only this program uses it: one boot, in the mount namespace of the caller.
 const INSIDE: &str = "--inside";
 /// Only this program uses it: from the firmware to the end of the installed system.
@@ -58,7 +61,8 @@ fn main() -> anyhow::Result<()> {
         [option, root, trust, n, serial] if option == Path::new("--seed") => {
             seed::install(root, trust, number(n)?, &serial.to_string_lossy())
         }
-        [option, root, n] if option == Path::new("--netboot") => firmware::netboot(root, number(n)?),
+        [option, root] if option == Path::new("--pxe-boot") => load_from_network(root, BootMethod::Pxe),
+        [option, root] if option == Path::new("--http-boot") => load_from_network(root, BootMethod::Http),
         [inside, root] if inside == Path::new(INSIDE) => {
             enter(root)?;
             boot(true)
@@ -79,6 +83,14 @@ fn main() -> anyhow::Result<()> {
         }
         _ => bail!(USAGE),
     }
+}
+
+fn load_from_network(root: &Path, method: BootMethod) -> anyhow::Result<()> {
+    let artifacts = std::env::var_os(ARTIFACTS_VARIABLE).map(PathBuf::from);
+    // The causes go on one line, because the demo shows them.
+    let image = fetch_boot_image(root, method, artifacts.as_deref()).map_err(|error| anyhow!("{error:#}"))?;
+    firmware::load(root, &image);
+    Ok(())
 }
 
 fn boot(prepare: bool) -> anyhow::Result<()> {

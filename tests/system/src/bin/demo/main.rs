@@ -13,6 +13,7 @@ mod shell;
 use netns::stop;
 use std::panic::catch_unwind;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 const HELP: &str = "\
 Runs Muster's demo: a seven-machine cluster in containers on this host.
@@ -41,11 +42,11 @@ fn main() -> ExitCode {
         eprintln!("demo: {error:#}");
         return ExitCode::FAILURE;
     }
-    // A fault is a panic with a readable message. Everything is switched off while it unwinds.
+    // A fault is a panic with a readable message. While it unwinds, everything is switched off and logs are printed. The
+    // message comes after those, where it is seen.
+    static FIRST_FAULT: OnceLock<String> = OnceLock::new();
     std::panic::set_hook(Box::new(|fault| {
-        if !stop::requested() {
-            eprintln!("\nThe demo failed: {}", fault.payload_as_str().unwrap_or("unknown error"));
-        }
+        FIRST_FAULT.get_or_init(|| fault.payload_as_str().unwrap_or("unknown error").into());
     }));
     match catch_unwind(|| scenario::run(hold)) {
         Ok(Some(())) => return ExitCode::SUCCESS,
@@ -55,6 +56,9 @@ fn main() -> ExitCode {
     if stop::requested() {
         eprintln!("\nStopped. All machines are off.");
         return ExitCode::from(130);
+    }
+    if let Some(fault) = FIRST_FAULT.get() {
+        eprintln!("\nThe demo failed: {fault}");
     }
     ExitCode::FAILURE
 }

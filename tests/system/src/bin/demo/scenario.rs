@@ -18,12 +18,14 @@ use std::time::Duration;
 
 const BEGIN: &str = "\
 This demo provisions seven machines on a virtual LAN on this host: four mini PCs, one of them with
-Windows on its disk, and three hosts that keep their own OS. They are containers, so they have no
-firmware or kernel of their own. node-1 and node-2 take the place of two DGX Sparks. Kata Containers,
-KVM and the RTX host's GPU are only placeholder files.
-k3s is replaced by a stand-in";
+Windows on its disk, and two DGX Sparks and an RTX host that keep their own OS. They are containers.
+- A mini PC starts only after it has fetched its boot file by PXE and TFTP. No firmware runs that
+  file: the installer runs on this host's kernel, and takes the cluster's public keys from it.
+- The Sparks show a Spark's recorded hardware and architecture, but run Debian and this host's programs.
+- Kata Containers, KVM and the GPUs are only placeholder files.
+- k3s is replaced by a stand-in";
 const FULL: &str = "that runs real etcd, Kubernetes and pods.";
-const LIGHT: &str = "that runs real etcd but no pods.";
+const LIGHT: &str = "that runs real etcd but no pods. No machine shows a GPU.";
 const FAILOVER: &str = "\
 Kubernetes sends a dead node its share of the requests for 20 s. That becomes about 40 s if the node
 also ran Kubernetes' controllers, as the first server usually does. See \"Failover\" in docs/cluster.md.";
@@ -67,6 +69,7 @@ pub(crate) fn run(hold: bool) -> Option<()> {
 }
 
 fn start_application(cluster: &Cluster) -> Client {
+    install::assert_classes(cluster);
     install::assert_roles(cluster);
     println!("\nDeploying a web application with six replicas and a disruption budget:");
     println!("$ kubectl apply -f tests/rig/src/clients/web.yaml");
@@ -94,8 +97,9 @@ fn replace_server(cluster: &Cluster, has_pods: bool) {
     unlucky.freeze();
     unlucky.power_off();
     unlucky.empty_disk();
-    unlucky.power_on();
     println!("The virtual IP has moved to {}.", cluster.machine(find_vip_holder(cluster)).name);
+    println!("  [{}]", unlucky.netboot());
+    unlucky.power_on();
     if let Some(writer) = writer {
         let pause = writer.measure().0.as_secs_f64();
         println!("The Kubernetes API paused for {pause:.1} s, measured with ten writes per second.");

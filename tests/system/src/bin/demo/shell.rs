@@ -25,8 +25,7 @@ pub(crate) fn hold(cluster: &Cluster) {
     ));
     let enter = or_panic(cluster.provisioner.write_entrance(std::iter::empty()));
 
-    // `muster up` gives this name to the first host of no known class.
-    let name = "node-1";
+    let name = "dgx-spark-1";
     let address = address(ADOPTED[0]);
     println!(
         "\nThe cluster keeps running until Ctrl-C. For a shell in its LAN, run this as root in another terminal:\n"

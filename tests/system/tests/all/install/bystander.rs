@@ -19,7 +19,7 @@ fn a_dismissed_machine_restarts_unchanged_and_gets_no_second_answer() {
     let (muster, pc) = (&cluster.provisioner, cluster.machine(9));
     muster.must(&["discovery", "open"]);
     assert!(muster.status_text().contains("discovery window open until"));
-    pc.netboot();
+    pc.try_netboot("--http-boot").unwrap();
     let (ended, end) = channel();
     boot(pc, move |boot| drop(ended.send(boot.end)));
     let listed = || muster.json(&["discovery", "list", "-o", "json"])[0]["key"].as_str().map(str::to_owned);
@@ -35,7 +35,7 @@ fn a_dismissed_machine_restarts_unchanged_and_gets_no_second_answer() {
     pc.power_off();
     muster.kill();
     muster.serve();
-    pc.start(pc.command(built("boot-machine")).arg("--netboot").arg(&pc.dir).arg("9"));
+    pc.start(pc.command(built("boot-machine")).arg("--pxe-boot").arg(&pc.dir));
     cluster
         .wait("it gets no answer", || muster.log().contains("it has booted once in this discovery window"));
 }

@@ -12,6 +12,8 @@ mod cut;
 mod disks;
 /// The proxy that sees every exchange.
 mod middle;
+/// A network boot fails.
+mod netboot;
 /// Reads the provisioner's database.
 mod rows;
 

@@ -6,7 +6,7 @@ use super::{add_real_agent, operate, start_mirror, write_dist};
 use rig::cluster::{Cluster, Mode};
 use rig::container::Container;
 use rig::downloads::MIRROR;
-use rig::first_install::{ADOPTED, add_running_hosts, add_seven_machines};
+use rig::first_install::{ADOPTED, add_running_hosts, add_seven_machines, equip_adopted_hosts};
 use rig::lan::address;
 use rig::programs::KUBERNETES;
 use rig::terminal::Terminal;
@@ -64,6 +64,7 @@ fn plug_in_machines() -> Cluster {
     let kubernetes = Mode::Full(KUBERNETES).requirements().unwrap();
     let mut cluster = Cluster::temporary();
     add_seven_machines(&mut cluster, kubernetes.as_ref());
+    equip_adopted_hosts(&cluster);
     cluster.machine(4).put("sys/class/dmi/id/product_name", b"UNLISTED");
     add_running_hosts(&mut cluster, &[PROVISIONER_HOST], None);
     let host = cluster.machine(PROVISIONER_HOST);

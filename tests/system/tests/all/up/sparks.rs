@@ -31,14 +31,11 @@ sed "s/\"lab\"/\"${1#--}\", $driver/" "node-$3/manifest.json" >"fresh-$3/manifes
 printf '%s\n' "$PWD/fresh-$3/netboot" "$PWD/fresh-$3"
 "#;
 
-/// Labels copies of the parts and of k3s as arm64. Byte 18 of a program is its architecture.
+/// Labels copies of the parts as arm64. Byte 18 of a program is its architecture.
 const ADD_ARM64: &str = r"cd dist
 for part in netboot node muster-agent; do cp -r $part-x86_64 $part-aarch64; done
 sed -i 's/x86_64/aarch64/' *-aarch64/manifest.json
-printf '\267' | dd of=muster-agent-aarch64 bs=1 seek=18 conv=notrunc status=none
-cd ../releases/k3s-io/k3s/releases/download/*
-ln k3s k3s-arm64; ln k3s-airgap-images-amd64.tar.zst k3s-airgap-images-arm64.tar.zst
-sha256sum k3s*arm64* >sha256sum-arm64.txt";
+printf '\267' | dd of=muster-agent-aarch64 bs=1 seek=18 conv=notrunc status=none";
 
 const CLAIM_ARM64: &str = r"echo aarch64 >usr/arch; cd etc/systemd/system; mkdir muster-agent.service.d
 printf '[Service]\nBindReadOnlyPaths=/usr/arch:/proc/sys/kernel/arch\n' >muster-agent.service.d/arch.conf";
