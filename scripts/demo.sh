@@ -9,9 +9,10 @@ cd "$repo"
 
 if [ "${1:-}" = --prepare ]; then
     scripts/setup.sh compile
-    beside machine-parts scripts/machine-parts.sh
-    scripts/compile.sh demo
-    joined machine-parts
+    # In the background, so that an image that cannot be built ends this at once. Its messages show the progress.
+    beside compile sh -c 'exec scripts/compile.sh demo 2>&7' 7>&2
+    scripts/machine-parts.sh
+    awaited compile
     # Else, the provisioner's first writes would wait for everything that was built.
     sync
     exit

@@ -16,6 +16,7 @@
 cd "$repo"
 
 privileged="start the container with \`--privileged --volume /dev:/dev\`, or use a virtual machine"
+use_debian="use Debian 12 or 13, for example: docker run -it --privileged -v /dev:/dev -v \"\$PWD:/muster\" -w /muster rust:trixie"
 
 unmet() { # CAUSE CURE
     [ "$action" = check ] || die "$1" "$2"
@@ -38,14 +39,25 @@ need_rust() {
 need_root() { [ "$(id -u)" = 0 ] || unmet "this needs root" "run the same command with sudo"; }
 
 need_apt() {
-    { has apt-get && has dpkg-query; } || unmet "this host has no apt, which builds Muster's Debian images" \
-        "use Debian 12 or 13, for example: docker run -it --privileged -v /dev:/dev -v \"\$PWD:/muster\" -w /muster rust:trixie"
+    { has apt-get && has dpkg-query; } || unmet "this host has no apt, which builds Muster's Debian images" "$use_debian"
     need_root
+}
+
+# Debian 13 is also signed with the keys of Debian 12, `bookworm`. Ubuntu has had those since 24.04.
+has_outdated_keys() {
+    local keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+    if [ -e $keyring ]; then
+        [ "$(grep -acE 'bookworm|trixie' $keyring)" = 0 ]
+    else
+        grep -qsE '^(UBUNTU|VERSION)_CODENAME="?(bionic|focal|jammy)' /etc/os-release
+    fi
 }
 
 need_images() {
     local obstacle
     case $(uname -m) in x86_64 | aarch64) ;; *) unmet "this host is $(uname -m)" "use a 64-bit system for x86-64 or arm64" ;; esac
+    ! has_outdated_keys ||
+        unmet "this host's debian-archive-keyring is too old to verify Debian 13, as on Ubuntu 22.04" "$use_debian"
     need_apt
     create_cache
     obstacle=$(scripts/fresh-images.sh --check "$(uname -m)")

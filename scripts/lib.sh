@@ -3,6 +3,13 @@
 
 set -euo pipefail
 
+# This comes first, because macOS has Bash 3.2 and lacks most programs below.
+if [ "$(uname -s)" != Linux ]; then
+    echo "Muster is built and tested on Linux, and this host runs $(uname -s)" >&2
+    echo "hint: clone it in a virtual machine with Debian 13, 6 GiB of memory and 30 GiB of disk, and run this command there" >&2
+    exit 1
+fi
+
 repo=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 # In a checkout, `sudo make ...` needs some care. The package's copy of this file has no checkout.
 if [ "$EUID" = 0 ] && [ "${SUDO_UID:-0}" != 0 ] && [ -z "${MUSTER_UNDER_SUDO:-}" ] && [ -e "$repo/Cargo.toml" ] && [ -f "$0" ]; then
@@ -44,7 +51,7 @@ become_builder() { [ ${#builder[@]} = 0 ] || exec "${builder[@]}" "$0" "$@"; } #
 report_progress() { # LOG
     local started=$SECONDS
     while read -r -t "${MUSTER_PROGRESS_SECONDS:-20}" || [ $? -gt 128 ]; do
-        printf '%5d s  ... %.100s\n' $((SECONDS - started)) "$(sed -E '/ s  \.\.\. /d; s/^ *//; /^$/d' "$1" | tail -n 1)" >&2
+        printf '%5d s  ... %.100s\n' $((SECONDS - started)) "$(sed -E '/ s  \.\.\. /d; s/^ *//; s| \(/.*||; /^$/d' "$1" | tail -n 1)" >&2
     done
 }
 
@@ -75,16 +82,26 @@ beside() { # NAME COMMAND...
     background[$name]=$!
     set +m
 }
-awaited() { # NAME: waits for it; if it has failed, shows what it printed and ends this script
+# The same for a program with a share of the processors of its own. Many kernels share them between sessions first, and
+# `nice` alone then counts only within a session.
+beside_with_niceness() { # NICENESS NAME PROGRAM...
+    trap end_background EXIT
+    # shellcheck disable=SC2016 # for the inner shell
+    setsid env --default-signal=INT,QUIT sh -c '{ echo "$0" >/proc/self/autogroup; } 2>/dev/null; exec nice -n "$0" "$@"' "$1" "${@:3}" \
+        </dev/null >"$repo/target/$2.log" 2>&1 &
+    background[$2]=$!
+}
+job_succeeds() { # NAME: waits for it; if it has failed, shows what it printed
     local code=0 progress
     exec {progress}> >(report_progress "$repo/target/$1.log")
     wait "${background[$1]}" || code=$?
     exec {progress}>&-
     unset "background[$1]"
-    if [ $code != 0 ]; then
-        cat "$repo/target/$1.log" >&2
-        die "the job \`$1\` failed" "its log is target/$1.log"
-    fi
+    [ $code = 0 ] || cat "$repo/target/$1.log" >&2
+    return $code
+}
+awaited() { # NAME: the same, but a failure ends this script
+    job_succeeds "$1" || die "the job \`$1\` failed" "its log is target/$1.log"
 }
 joined() { # NAME: the same, but always shows what it printed
     awaited "$1"

@@ -89,7 +89,7 @@ class Download(unittest.TestCase):
             (self.root / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(REPO / name, self.root / name)
         self.write_program("scripts/debian13.sh", DEBIAN)
-        self.write_program("uname", "#!/bin/sh\necho x86_64")
+        self.write_program("uname", "#!/bin/sh\n[ $1 = -m ] && echo x86_64 || echo Linux")
         self.server = self.enterContext(Server())
         threading.Thread(target=self.server.serve_forever, args=[0.01]).start()
         self.addCleanup(self.server.shutdown)
@@ -142,7 +142,7 @@ class Download(unittest.TestCase):
             self.assertEqual((first / image).read_bytes(), (second / image).read_bytes())
 
     def test_an_arm64_host_gets_arm64_programs_and_images(self) -> None:
-        self.write_program("uname", "#!/bin/sh\necho aarch64")
+        self.write_program("uname", "#!/bin/sh\n[ $1 = -m ] && echo aarch64 || echo Linux")
         directory = self.succeeds()
         self.assertIn("/arm64/", (directory / "v1.34.3/kubelet").read_text())
         subprocess.run(["tar", "-xf", directory / "images/coredns.tar"], cwd=self.root, check=True)

@@ -93,6 +93,32 @@ class Host(Checkout):
         self.assertIn("no usable loop device", self.shell("scripts/demo.sh").stderr)
         self.assertFalse((self.root / "target").exists())
 
+    def test_macos_is_told_what_to_do_also_under_sudo(self):
+        self.program("bin/uname", "echo Darwin")
+        for script in ["demo.sh", "test.sh quick"]:
+            done = self.shell(f"scripts/{script}", SUDO_UID="501")
+            self.assertEqual(done.returncode, 1)
+            self.assertRegex(done.stderr, r"\A.*Darwin\nhint: .*virtual machine.*\n\Z")
+
+    def test_ubuntu_22_04_is_told_what_to_do_with_or_without_its_keyring(self):
+        self.program("scripts/setup.sh", "exit 9")
+        self.write("os-release", "VERSION_CODENAME=jammy\n")
+        self.write("old/debian-archive-keyring.gpg", "Debian Archive Automatic Signing Key (11/bullseye)")
+        self.write("none/.keep", "")
+        for keys in ["old", "none"]:
+            mounts = f"mount --bind {keys} /usr/share/keyrings; mount --bind os-release /etc/os-release"
+            done = self.shell(f"unshare --mount --propagation private sh -ec '{mounts}; scripts/demo.sh'")
+            self.assertRegex(done.stderr, r"too old.*\nhint: .*docker run")
+
+    def test_the_demo_reports_a_failed_image_without_waiting_for_the_compiler(self):
+        self.program("scripts/host.sh", "")
+        self.program("scripts/setup.sh", "")
+        self.program("scripts/compile.sh", "sleep 1000")
+        self.program("scripts/machine-parts.sh", "echo no mirror; exit 1")
+        done = self.shell("scripts/demo.sh")
+        self.assertEqual(done.returncode, 1)
+        self.assertIn("no mirror", done.stderr)
+
     def test_a_silent_step_shows_that_it_is_alive(self):
         self.program("step", "echo linking; until grep -q '[.] linking' screen; do sleep 0.1; done")
         done = self.shell(". scripts/lib.sh && logged log timeout 100 ./step 2>screen", MUSTER_PROGRESS_SECONDS="0.1")

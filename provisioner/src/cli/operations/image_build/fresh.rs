@@ -102,8 +102,9 @@ mod tests {
         let script = folder.path().join(SCRIPT);
         let real = concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/fresh-images.sh");
         std::fs::create_dir_all(script.parent().unwrap()).unwrap();
-        let on_arm64 =
-            format!("uname() {{ echo aarch64; }}; export -f uname; unset SUDO_UID; bash '{real}' \"$@\"");
+        let on_arm64 = format!(
+            "uname() {{ [ $1 = -m ] && echo aarch64 || echo Linux; }}; export -f uname; unset SUDO_UID; bash '{real}' \"$@\""
+        );
         std::fs::write(script, on_arm64).unwrap();
         std::fs::write(folder.path().join("muster-agent-x86_64"), "").unwrap();
         let recipe = Recipe { nvidia: Some("595".into()), ..Recipe::default() };
