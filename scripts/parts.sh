@@ -23,6 +23,8 @@ systems() {
 }
 beside lab-systems systems
 
+# It comes first, because it does not wait for a cargo that works in target/debug.
+scripts/build-static.sh lab "$machine" agent
 scripts/compile.sh programs
 as_builder mkdir -p target/programs
 # Another lab may be using these programs, so each is replaced in one step.
@@ -30,7 +32,6 @@ for program in muster k3s-standin; do
     strip -o "target/programs/$program.$$" "${CARGO_TARGET_DIR:-target}/debug/$program"
     mv "target/programs/$program.$$" "target/programs/$program-$machine"
 done
-scripts/build-static.sh lab "$machine" agent
 for arch in "${lab_architectures[@]}"; do
     [ "$arch" = "$machine" ] || scripts/build-static.sh lab "$arch" agent standin
     images/netboot/build.sh "$arch" >/dev/null

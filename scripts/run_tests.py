@@ -24,7 +24,9 @@ IMPLIED_PROGRAMS = {"namespaces": "ip", "loop": "ip"}
 REASON = re.compile(r"slow|(?:slow; )?needs (?P<needs>[\w.+-]+(?:, [\w.+-]+)*)")
 # Most tests wait for sockets and timers, so there are more threads than processors.
 THREADS = 8
-BINARY_TIMEOUT = ["timeout", "--foreground", "--verbose", "--signal=KILL", "20m"]
+BINARY_TIMEOUT = ["timeout", "--foreground", "--verbose", "--signal=KILL"]
+# Its slow tests are a tier of their own. They share one process, and so their simulated clusters.
+SIMULATION = "k3s-model::membership"
 PROGRESS_SECONDS = 20
 NEXTEST_REPORT = Path("target/nextest/default/junit.xml")
 PANIC_LINES = 8
@@ -97,7 +99,8 @@ def list_tests(binary: Binary) -> list[Test]:
     tests = []
     for name in find(r"^(\S+): test$", "--list"):
         try:
-            tests.append(Test(binary, name, *classify(reasons.get(name))))
+            tier, needs = classify(reasons.get(name))
+            tests.append(Test(binary, name, "simulation" if (binary.id, tier) == (SIMULATION, "slow") else tier, needs))
         except ValueError as error:
             sys.exit(f"{binary.id} {name}: {error}")
     return tests
@@ -118,8 +121,10 @@ def run_with_harness(selected: dict[Binary, list[str]], tier: str) -> bool:
     is_verbose = tier == "cluster"
     failed = []
     options = ["--test-threads=1", "--nocapture"] if is_verbose else [f"--test-threads={THREADS}"]
+    # The simulation gets only the processor time that other tests leave.
+    timeout = [*BINARY_TIMEOUT, "90m" if tier == "simulation" else "20m"]
     for binary, names in selected.items():
-        command = [CPU_TIME, tier, binary.id, *BINARY_TIMEOUT, binary.path, "--quiet", "--include-ignored", *options, "--exact", *names]
+        command = [CPU_TIME, tier, binary.id, *timeout, binary.path, "--quiet", "--include-ignored", *options, "--exact", *names]
         started = time.monotonic()
         with tempfile.TemporaryFile("w+", errors="replace") as log:
             output = None if is_verbose else log
@@ -158,7 +163,7 @@ def summarise_failures(report: str) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("tier", choices=["quick", "cluster", "slow"])
+    parser.add_argument("tier", choices=["quick", "cluster", "slow", "simulation"])
     parser.add_argument("--binaries", type=Path, required=True, help="the JSON messages of `cargo test --no-run`")
     parser.add_argument("--results", type=Path, required=True, help="a file to which `passed N` and `left-out N WHY` are added")
     parser.add_argument("--unmet", nargs=2, action="append", default=[], metavar=("NEED", "WHY"))

@@ -7,6 +7,7 @@
 #   test.sh unit                                            all Rust tests: quick, cluster and slow
 #   test.sh                                                 the first two lines
 #
+# Some tiers start early, beside others. Their output still appears in the given order.
 # target/cpu-times.tsv gets the CPU time of each slow test, and of each other test program or job.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/lib.sh"
@@ -29,6 +30,8 @@ declare -A titles=(
 declare -A tier_needs=([deny]=apt [bare]=apt [ops]=machines [firmware]=firmware [demo]=machines)
 # Why this host does not meet a need.
 declare -A unmet=()
+# A host without container machines does not meet these either.
+machine_needs=(kubernetes etcd kubectl containerd firmware)
 results=target/test-results
 export MUSTER_CPU_TIMES=$repo/target/cpu-times.tsv
 timed=scripts/cpu-time.sh
@@ -49,6 +52,7 @@ main() {
     export PATH=$build_cache/test-tools/bin:$PATH MUSTER_LAB_ARCHITECTURES=x86_64
     prepare
     for name in "${tiers[@]}"; do
+        [[ ! -v tier_needs[$name] ]] || prepared
         if ! runs "$name"; then
             leave_out "$name" "${unmet[${tier_needs[$name]}]}"
             continue
@@ -68,7 +72,7 @@ check_host() {
     local need
     scripts/host.sh require rust
     for need in root apt namespaces loop machines; do unmet[$need]=$(scripts/host.sh check $need); done
-    for need in kubernetes etcd kubectl containerd firmware; do unmet[$need]=${unmet[machines]}; done
+    for need in "${machine_needs[@]}"; do unmet[$need]=${unmet[machines]}; done
     [ "$(uname -m)" = x86_64 ] || unmet[firmware]="its containers share x86-64 images with QEMU, and this host is $(uname -m)"
     if ! meets machines && { runs quick || runs cluster || runs slow; }; then say "some tests will be left out: ${unmet[machines]}"; fi
 }
@@ -85,18 +89,29 @@ prepare() {
     if runs deny; then later+=(test-tools); fi
     if runs bare; then later+=(aarch64-unknown-none); fi
     if runs ops; then later+=(images ops); fi
-    if runs slow; then later+=(test-tools build test-slow lab lab-arm64) versions=(1.33.4 1.34.3); fi
-    if runs firmware; then later+=(build images x86_64-unknown-linux-musl); fi
+    if runs slow; then later+=(test-tools build test-slow) versions=(1.33.4 1.34.3); fi
+    if runs firmware; then later+=(build images lab x86_64-unknown-linux-musl); fi
     if meets machines && { runs cluster || runs slow; }; then later+=(images machines); fi
     logged target/setup.log scripts/setup.sh "${first[@]}"
     # Its messages go to the screen, because they name what is installed.
     MUSTER_SCREEN=8 MUSTER_SINCE=$(date +%s) beside prepare prepare_beside 8>&2
+    # Much of the static agent's build uses only one processor, so it needs company.
+    if runs firmware; then beside lab-parts $timed build lab scripts/parts.sh; fi
 }
 prepare_beside() {
     $timed build packages scripts/setup.sh compile "${later[@]}"
-    if meets machines && { runs cluster || runs slow; }; then $timed build images scripts/machine-parts.sh "${versions[@]}"; fi
+    meets machines || return 0
+    if runs quick || runs cluster || runs slow; then scripts/kubectl.sh >/dev/null; fi
+    if runs cluster || runs slow; then $timed build images scripts/machine-parts.sh "${versions[@]}"; fi
 }
-prepared() { [[ ! -v background[prepare] ]] || awaited prepare; }
+
+# Waits for that job. If it has failed, the tests that do not need its results still run.
+prepared() {
+    local need what="an image or a package could not be prepared"
+    if [[ ! -v background[prepare] ]] || job_succeeds prepare; then return; fi
+    say "some tests will be left out, because $what"
+    for need in machines "${machine_needs[@]}"; do unmet[$need]="$what (log: target/prepare.log)"; done
+}
 
 compiled=
 compile_tests() {
@@ -115,11 +130,11 @@ use_machines() {
     [ -n "$MUSTER_KUBERNETES" ] || unmet[kubernetes]=$(sed -n 's/^pods: continuing without pods: //p' target/prepare.log)
 }
 
-run_rust_tests() { # TIER
+run_rust_tests() { # TIER [COMMAND THAT STARTS THEM...]
     local need options=()
     for need in "${!unmet[@]}"; do meets "$need" || options+=(--unmet "$need" "${unmet[$need]}"); done
     if command -v python3 >/dev/null; then
-        scripts/run_tests.py "$1" --binaries target/tests.json --results $results "${options[@]}"
+        "${@:2}" scripts/run_tests.py "$1" --binaries target/tests.json --results $results "${options[@]}"
     elif [ "$1" = quick ]; then
         cargo test --workspace --locked --quiet | tee target/quick.log
         awk '/^test result/ { passed += $4; ignored += $8 }
@@ -132,13 +147,22 @@ run_rust_tests() { # TIER
 
 tier_quick() {
     compile_tests
-    run_rust_tests quick
+    # A cluster leaves half of the processor time unused. It has priority, because it has time limits.
+    if runs cluster && [ -z "${has_cluster_ended:-}" ]; then start_cluster; fi
+    run_rust_tests quick nice -n 5
+}
+
+start_cluster() { beside cluster run_cluster; }
+run_cluster() {
+    use_machines
+    run_rust_tests cluster
 }
 
 tier_cluster() {
     compile_tests
-    use_machines
-    run_rust_tests cluster
+    [[ -v background[cluster] ]] || start_cluster
+    joined cluster
+    has_cluster_ended=yes
 }
 
 tier_fmt() { $timed fmt rustfmt "${builder[@]}" cargo fmt --all --check; }
@@ -154,22 +178,16 @@ tier_lib() {
 }
 
 tier_deny() {
-    prepared
     $timed deny all "${builder[@]}" cargo deny --locked --log-level error check bans licenses sources
 }
 
 tier_bare() {
-    prepared
     logged target/bare.log $timed bare protocol scripts/bare.sh
 }
 
 tier_ops() {
-    prepared
-    # The static agent and the boot image use the processor time that these tests leave.
-    if runs firmware; then beside lab-parts $timed build lab scripts/parts.sh; fi
     beside ops tests/ops/run.sh
     joined ops
-    if runs firmware; then awaited lab-parts; fi
 }
 
 tier_slow() {
@@ -180,14 +198,26 @@ tier_slow() {
         MUSTER_CONTAINERD=$(real_containerd)
         export MUSTER_CONTAINERD
     fi
-    # The fault tests mostly wait for one emulated processor. Their cluster adds to those of .config/nextest.toml.
-    if runs firmware; then beside firmware $timed firmware faults scripts/faults.sh; fi
-    run_rust_tests slow
+    # It has no time limits, so it takes the processor time that this tier and the later ones leave.
+    run_rust_tests simulation beside_with_niceness 19 simulation
+    local agent=()
+    if runs firmware; then
+        # The fault tests mostly wait for one emulated processor. Their cluster adds to those of .config/nextest.toml.
+        start_firmware
+        agent=("$static_agent")
+    fi
+    run_rust_tests slow env "${agent[@]}"
+}
+
+# Containers share the boot image's agent. It is closer to a released one than cargo's, and needs less processor time.
+static_agent=MUSTER_TEST_AGENT=$repo/target/programs/muster-agent-x86_64
+start_firmware() {
+    [[ ! -v background[lab-parts] ]] || awaited lab-parts
+    beside_with_niceness 0 firmware env "$static_agent" $timed firmware faults "$lab" faults
 }
 
 tier_firmware() {
-    prepared
-    [[ -v background[firmware] ]] || beside firmware $timed firmware faults scripts/faults.sh
+    [[ -v background[firmware] ]] || start_firmware
     joined firmware
 }
 
@@ -203,6 +233,10 @@ print_cpu_times() {
 
 summarise() {
     prepared
+    if [[ -v background[simulation] ]]; then
+        printf '\n=== the simulation, which has run beside the other slow tests\n' >&2
+        joined simulation
+    fi
     print_cpu_times
     echo
     awk '{ count[$1] += $2 }

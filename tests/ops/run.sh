@@ -8,6 +8,8 @@ cd "$(dirname "$0")"
 
 tools=$(./tools.sh)
 export PATH=$tools:$PATH PYTHONPATH=$PWD PYTHONDONTWRITEBYTECODE=1
+# Ansible pipes each module into Python, which would read it byte by byte.
+unset PYTHONUNBUFFERED
 folders=("$@")
 [ $# -gt 0 ] || folders=(*/)
 folders=("${folders[@]%/}")
