@@ -34,6 +34,8 @@ chmod 755 /usr/local/bin/uname
 mount -t tmpfs tmpfs /sys/bus
 mkdir -p /sys/bus/pci/devices
 ln -s "$PWD"/machine/sys/bus/pci/devices/* /sys/bus/pci/devices
+# Without its disk, the NVMe controller would count as failed.
+rm /sys/bus/pci/devices/0004:01:00.0
 mount --bind gpu/sys/module /sys/module
 mount --bind gpu/proc/driver /proc/driver
 cp gpu/usr/bin/* /usr/bin
