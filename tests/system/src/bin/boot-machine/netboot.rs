@@ -15,8 +15,9 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long firmware waits after each of its four requests.
-const ANSWER_TIMEOUTS_S: [u64; 4] = [4, 8, 16, 32];
+/// The wait after each request: a minute in all, as in firmware. The first is short, because a container may ask in the
+/// very second in which a discovery window opens.
+const ANSWER_TIMEOUTS_S: [u64; 5] = [1, 3, 8, 16, 32];
 const CLIENT_PORT: u16 = 68;
 const BOOT_SERVER_PORT: u16 = 4011;
 const UDHCPC_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/udhcpc-script.sh");

@@ -65,6 +65,11 @@ pub(crate) fn run(hold: bool) -> Option<()> {
         shell::hold(&cluster);
     }
     println!("{END}");
+    std::thread::scope(|scope| {
+        for machine in cluster.containers.drain(..) {
+            scope.spawn(|| drop(machine));
+        }
+    });
     Some(())
 }
 
