@@ -52,6 +52,8 @@ main() {
     export PATH=$build_cache/test-tools/bin:$PATH MUSTER_LAB_ARCHITECTURES=x86_64
     prepare
     for name in "${tiers[@]}"; do
+        # Much of this build uses only one processor, so it starts early. The first two tiers keep the host busy enough.
+        if runs firmware && [[ $name != quick && $name != cluster ]]; then start_once lab-parts build_lab_parts 8>&2; fi
         [[ ! -v tier_needs[$name] ]] || prepared
         if ! runs "$name"; then
             leave_out "$name" "${unmet[${tier_needs[$name]}]}"
@@ -95,8 +97,6 @@ prepare() {
     logged target/setup.log scripts/setup.sh "${first[@]}"
     # Its messages go to the screen, because they name what is installed.
     MUSTER_SCREEN=8 MUSTER_SINCE=$(date +%s) beside prepare prepare_beside 8>&2
-    # Much of the static agent's build uses only one processor, so it needs company.
-    if runs firmware; then beside lab-parts $timed build lab scripts/parts.sh; fi
 }
 prepare_beside() {
     $timed build packages scripts/setup.sh compile "${later[@]}"
@@ -104,8 +104,15 @@ prepare_beside() {
     if runs quick || runs cluster || runs slow; then scripts/kubectl.sh >/dev/null; fi
     if runs cluster || runs slow; then $timed build images scripts/machine-parts.sh "${versions[@]}"; fi
 }
+build_lab_parts() { MUSTER_SCREEN=8 MUSTER_SINCE=$(date +%s) $timed build lab scripts/parts.sh; }
 
-# Waits for that job. If it has failed, the tests that do not need its results still run.
+declare -A started_jobs=()
+start_once() { # JOB COMMAND...
+    [[ -v started_jobs[$1] ]] || beside "$@"
+    started_jobs[$1]=yes
+}
+
+# Waits for the job `prepare`. If it has failed, the tests that do not need its results still run.
 prepared() {
     local need what="an image or a package could not be prepared"
     if [[ ! -v background[prepare] ]] || job_succeeds prepare; then return; fi
@@ -148,11 +155,10 @@ run_rust_tests() { # TIER [COMMAND THAT STARTS THEM...]
 tier_quick() {
     compile_tests
     # A cluster leaves half of the processor time unused. It has priority, because it has time limits.
-    if runs cluster && [ -z "${has_cluster_ended:-}" ]; then start_cluster; fi
+    if runs cluster; then start_once cluster run_cluster; fi
     run_rust_tests quick nice -n 5
 }
 
-start_cluster() { beside cluster run_cluster; }
 run_cluster() {
     use_machines
     run_rust_tests cluster
@@ -160,9 +166,8 @@ run_cluster() {
 
 tier_cluster() {
     compile_tests
-    [[ -v background[cluster] ]] || start_cluster
+    start_once cluster run_cluster
     joined cluster
-    has_cluster_ended=yes
 }
 
 tier_fmt() { $timed fmt rustfmt "${builder[@]}" cargo fmt --all --check; }
