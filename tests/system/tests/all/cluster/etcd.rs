@@ -128,6 +128,14 @@ impl Etcd {
         });
     }
 
+    /// Adds so many entries to etcd's log, through server `via`.
+    pub(super) fn write_entries(&self, via: &Container, count: usize) {
+        let prober = Prober::new(root(via)).unwrap();
+        let put = move || block_on(prober.gateway("/v3/kv/put", r#"{"key":"cGFk"}"#)).is_ok();
+        let write = move || (0..count).for_each(|_| wait("etcd accepts a write", &put));
+        via.netns.run(write).join().unwrap();
+    }
+
     /// Asks for a change of the member list until the list shows that there is nothing left to ask for.
     fn change(&self, via: &Container, verb: &str, missing: impl Fn(&[EtcdMember]) -> Option<String>) {
         wait(&format!("etcd does {verb} a member"), || {

@@ -45,6 +45,9 @@ fn a_learner_is_killed_beside_one_voter_and_the_next_right_after_its_add(cluster
     cluster.wait("one is a learner beside one voter", || joiner(cluster).is_some());
     let joiner = joiner(cluster).unwrap();
     let other = 5 - joiner;
+    // etcd promotes only a learner that has 90 % of the log. A new cluster's log is so short that the few writes after the
+    // kill could leave it behind.
+    cluster.etcd.write_entries(cluster.machine(1), 400);
     cluster.wait("it is in sync", || in_sync(cluster, &[1], joiner));
     holds_the_lock(cluster, joiner, "as a learner in sync");
     cluster.machine(joiner).power_off();
