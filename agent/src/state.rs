@@ -3,7 +3,12 @@
 //! After a power cut, a file has either its old or its new contents. All paths are below a [`Root`], so that
 //! tests can use a directory.
 
-use crate::durable::{sync_parent, write_whole};
+/// Space that is held back for a full disk.
+mod reserve;
+/// Files that wait in memory for a disk that refuses them.
+mod unsaved;
+
+use crate::durable::sync_parent;
 use crate::settings_trial::SettingsTrials;
 use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::class::Class;
@@ -24,6 +29,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+use unsaved::SEEN_MIRROR;
 use zeroize::Zeroizing;
 
 /// The node's own directory on the data partition.
@@ -34,6 +40,9 @@ pub const MANIFEST: &str = "/var/lib/muster/manifest";
 pub const ROSTER: &str = "/var/lib/muster/roster";
 pub const SEEN: &str = "/var/lib/muster/seen";
 pub const SETTINGS_TRIALS: &str = "/var/lib/muster/settings-trials";
+pub(crate) const ADOPTION_JOURNAL: &str = "/var/lib/muster/adopted";
+/// An empty file: the k3s gate refuses every start.
+pub(crate) const HOLD: &str = "/var/lib/muster/gate/hold";
 /// chronyd reads every file of this kind there.
 pub const TIME_SERVERS: &str = "/run/muster/chrony/muster.sources";
 /// This empty file keeps chronyd from stepping the clock by itself.
@@ -105,7 +114,7 @@ impl Root {
     }
 
     pub fn exists(&self, absolute: &str) -> bool {
-        self.path(absolute).symlink_metadata().is_ok()
+        self.read_remembered(absolute).is_some() || self.path(absolute).symlink_metadata().is_ok()
     }
 
     /// Whether a device works. Its file may exist although the kernel has no driver for it.
@@ -125,7 +134,7 @@ impl Root {
     /// `None` if there is no such file.
     pub fn read(&self, absolute: &str) -> Result<Option<Vec<u8>>, StateError> {
         let path = self.path(absolute);
-        match fs::read(&path) {
+        match self.read_remembered(absolute).map_or_else(|| fs::read(&path), Ok) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(source) => Err(StateError::Read { path, source }),
@@ -134,8 +143,21 @@ impl Root {
 
     /// Replaces a file atomically. It is on the disk when this returns.
     pub fn write(&self, absolute: &str, bytes: &[u8], mode: u32) -> Result<(), StateError> {
+        // It must not overtake the files that wait in memory.
+        if self.locate_copy(absolute).is_some() {
+            self.save_remembered()?;
+        }
+        self.write_to_disk(absolute, bytes, mode)
+    }
+
+    fn write_to_disk(&self, absolute: &str, bytes: &[u8], mode: u32) -> Result<(), StateError> {
         let path = self.path(absolute);
-        write_whole(&path, bytes, mode).map_err(|source| StateError::Write { path, source })
+        self.write_with_reserve(&path, bytes, mode).map_err(|source| StateError::Write { path, source })?;
+        // An outdated mirror would let a command run twice.
+        if absolute == SEEN && self.exists(SEEN_MIRROR) && self.write(SEEN_MIRROR, bytes, 0o600).is_err() {
+            self.remove(SEEN_MIRROR)?;
+        }
+        Ok(())
     }
 
     /// Replaces a file below `/run`: whoever reads it finds a whole one. It need not survive a power failure.
@@ -161,7 +183,9 @@ impl Root {
 
     pub fn remove(&self, absolute: &str) -> Result<(), StateError> {
         let path = self.path(absolute);
-        let removed = match fs::remove_file(&path) {
+        // A read-only file system refuses to remove even a file that does not exist.
+        let found = self.forget(absolute).and_then(|()| path.symlink_metadata());
+        let removed = match found.and_then(|_| fs::remove_file(&path)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(error),
             Ok(()) => sync_parent(&path),
@@ -195,7 +219,10 @@ impl Root {
     }
 
     pub fn numbers(&self) -> Result<Numbers, StateError> {
-        Ok(self.load(SEEN)?.unwrap_or_default())
+        match self.load(SEEN) {
+            Err(error) if error.is_disk_fault() => self.load(SEEN_MIRROR)?.ok_or(error),
+            loaded => Ok(loaded?.unwrap_or_default()),
+        }
     }
 
     /// `None` also if the file is damaged, because that must not keep a node from starting.

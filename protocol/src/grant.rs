@@ -2,7 +2,7 @@
 
 use crate::agent_error::AgentError;
 use crate::etcd::ClusterIdentity;
-use crate::ids::{NodeName, Number};
+use crate::ids::{InstanceId, NodeName, Number};
 use crate::keys::Fingerprint;
 use crate::manifest::Versions;
 use crate::signed::{Kind, Statement};
@@ -69,6 +69,9 @@ pub struct Command {
     pub key: Fingerprint,
     pub action: Action,
     pub expires_at: u64,
+    /// The only boot in which it may run. The node can then run it without saving its number. `None` up to release 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<InstanceId>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,6 +101,9 @@ pub enum Action {
     Drain {
         node: NodeName,
         force: bool,
+        /// Do not wait for evicted pods that the kubelet fails to end, because a later command kills them.
+        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        skips_stuck_pods: bool,
     },
     Uncordon {
         node: NodeName,

@@ -98,6 +98,9 @@ pub struct SyncReply {
     pub manifest: Option<Signed<Manifest>>,
     pub roster: Option<Signed<Roster>>,
     pub clock: Option<Signed<Clock>>,
+    /// The provisioner's time if `clock` is missing. Statements expire by it, but it sets no clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unconfirmed_clock: Option<Signed<Clock>>,
     pub grant: Option<Signed<Grant>>,
     pub commands: Vec<Signed<Command>>,
     /// Encrypted tokens for this node, until it has started k3s with them.

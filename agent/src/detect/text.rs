@@ -22,7 +22,7 @@ pub(super) fn bytes(path: impl AsRef<Path>) -> Option<Vec<u8>> {
 }
 
 /// One attribute as a number, decimal or with `0x`.
-pub(super) fn number(path: impl AsRef<Path>) -> Option<u64> {
+pub(crate) fn number(path: impl AsRef<Path>) -> Option<u64> {
     let text = attribute(path)?;
     match text.strip_prefix("0x") {
         Some(hex) => u64::from_str_radix(hex, 16).ok(),
@@ -36,7 +36,7 @@ pub(super) fn flag(path: impl AsRef<Path>) -> bool {
 }
 
 /// The file name of a symlink's target, such as the driver of a device.
-pub(super) fn link_name(path: impl AsRef<Path>) -> Option<String> {
+pub(crate) fn link_name(path: impl AsRef<Path>) -> Option<String> {
     let target = std::fs::read_link(path).ok()?;
     Some(clean(target.file_name()?.as_encoded_bytes())).filter(|text| !text.is_empty())
 }

@@ -85,6 +85,7 @@ codes! {
     StartRefused = "start-refused", Blocking;
     StateFiles = "state-files", Warning;
     UpdateRefused = "update-refused", Warning;
+    CommandRefused = "command-refused", Warning;
     Other = "other", Blocking;
 
     // A node: readiness checks.

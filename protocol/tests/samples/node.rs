@@ -225,7 +225,7 @@ pub(crate) fn commands_for_changes() -> Vec<Command> {
             old_labels: vec![("a".into(), "b".into())],
             old_taints: vec!["c=d:NoExecute".into()],
         },
-        Action::Drain { node: node.clone(), force: true },
+        Action::Drain { node: node.clone(), force: true, skips_stuck_pods: false },
         Action::Uncordon { node: node.clone() },
         Action::DeleteNode { node },
         Action::MoveLeader { to: 10_322_934_327_229_565_649 },
@@ -253,6 +253,7 @@ fn as_commands(actions: Vec<Action>) -> Vec<Command> {
         key,
         action,
         expires_at: 1_795_600_000,
+        boot: None,
     };
     actions.into_iter().map(command).collect()
 }
@@ -330,6 +331,7 @@ pub(crate) fn sync_reply() -> SyncReply {
         backup_is_current: None,
         restored: None,
         next_ms: 5_000,
+        unconfirmed_clock: None,
     }
 }
 

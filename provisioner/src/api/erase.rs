@@ -1,7 +1,7 @@
 //! The removal of a node together with the erase of its system disk.
 
 use super::node::NodePlan;
-use muster_protocol::ids::{NodeName, Number};
+use muster_protocol::ids::{InstanceId, NodeName, Number};
 use muster_protocol::inventory::Disk;
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::removal::EraseProgress;
@@ -65,4 +65,7 @@ pub struct ErasureRow {
     pub state: EraseState,
     /// The number of the command that restarts the machine into its boot image, once that was sent.
     pub reboot_fence: Option<Number>,
+    /// The boot in which that command is valid.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reboot_from: Option<InstanceId>,
 }

@@ -192,6 +192,21 @@ impl Core {
         from: &Requester,
         request: &SyncRequest,
     ) -> Result<SyncReply, CoreError> {
+        let mut reply = self.answer_sync(now, from, request)?;
+        // Expiry is judged by the clock that has set it, whether or not that clock is right.
+        if reply.clock.is_none() && (reply.manifest.is_some() || !reply.commands.is_empty()) {
+            reply.unconfirmed_clock =
+                request.clock_nonce.map(|nonce| self.cx.sign(&Clock { unix_ms: now.unix_ms, nonce }));
+        }
+        Ok(reply)
+    }
+
+    fn answer_sync(
+        &mut self,
+        now: Now,
+        from: &Requester,
+        request: &SyncRequest,
+    ) -> Result<SyncReply, CoreError> {
         self.watch_for_clone(now, from, &request.status)?;
         self.alarms.first_reports.note_request(&self.cx.store, from.fingerprint(), &request.seen)?;
         if self.teardown_phase()?.is_some() {
@@ -259,8 +274,8 @@ impl Core {
         if self.is_cloned(now, key) {
             commands.retain(|(_, row)| row.action != Action::Reboot { reinstall: true });
         }
-        let sign = |(fence, CommandRow { node, action, expires_at }): (Number, CommandRow)| {
-            cx.sign(&Command { fence, node, key, action, expires_at })
+        let sign = |(fence, CommandRow { node, action, expires_at, boot }): (Number, CommandRow)| {
+            cx.sign(&Command { fence, node, key, action, expires_at, boot })
         };
         if self.alarms.frozen(tx, now)?.is_some() {
             // For `muster cluster stop --force`. Nothing drops expired commands while frozen.
@@ -470,6 +485,9 @@ fn admitted_sync(
     let results = &request.results;
     let reaches_server = request.status.evidence.balancer == Some(true);
     step.handle(Event::Report { node: name, results, latest, facts: facts.as_ref(), reaches_server })?;
+    if step.cluster.has_unbound_commands(name) {
+        step.handle(Event::Fetches { node: name, boot: request.status.boot })?;
+    }
     if !is_former && step.frozen()?.is_none() && !step.observed.later_installs.identities.contains_key(name) {
         let recent_status = &|name: &NodeName| step.observed.recent_status(name, now, REPORT_LIFETIME_MS);
         SettingsRollout { cx, cluster: step.cluster, now, recent_status }.advance(step.tx, name)?;

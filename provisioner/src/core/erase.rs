@@ -66,7 +66,12 @@ impl Core {
                 let request = Request::Remove { node: name, force: ask.force, adopted: false };
                 step.save(Some(by.key), step.cluster.request(&step.moment()?, &request)?)?;
             }
-            let row = ErasureRow { target: target.clone(), state: EraseState::Ordered, reboot_fence: None };
+            let row = ErasureRow {
+                target: target.clone(),
+                state: EraseState::Ordered,
+                reboot_fence: None,
+                reboot_from: None,
+            };
             step.tx.put(ERASURES, &erasure_key(target.key), &row)?;
             let what = format!("erase of disk {} ordered", target.disk);
             events::note(step.tx, now.unix_ms, name.as_str(), what, Some(by.key))?;
@@ -122,6 +127,7 @@ impl Core {
             // A node refuses a number below that of its last command, so this one is taken after the removal.
             let fence = row.reboot_fence.map_or_else(|| tx.next_number(self.cx.online.number), Ok)?;
             if row.reboot_fence.replace(fence).is_none() {
+                row.reboot_from = Some(request.status.boot);
                 tx.put(ERASURES, &erasure_key(row.target.key), &row)?;
             }
             // An agent also reports this if its system has started again since the command.
@@ -134,7 +140,14 @@ impl Core {
             // A node accepts commands only under its own name, which a store from a backup may lack.
             let node = request.status.node.clone().unwrap_or(node);
             let action = Action::Reboot { reinstall: true };
-            Ok(Some(self.cx.sign(&Command { fence, node, key, action, expires_at: now.unix() + VALID_S })))
+            Ok(Some(self.cx.sign(&Command {
+                fence,
+                node,
+                key,
+                action,
+                expires_at: now.unix() + VALID_S,
+                boot: row.reboot_from,
+            })))
         })
     }
 

@@ -57,7 +57,7 @@ impl Transaction<'_> {
             let notice = RemovalNotice { key, install, expires_at: self.now.unix() + VALID_S };
             return Ok(Some(Answer::Removed(self.cx.sign(&notice))));
         }
-        machine.reboot_fence = None;
+        machine.reboot = None;
         let reason = machine.to_condition().to_string();
         // A window lists it, so that it can be used again. It is never dismissed, because it would only boot its disk.
         // Its first hello after the window takes it off the list.
@@ -83,11 +83,12 @@ impl Transaction<'_> {
         // Two nodes with one address compare their numbers, so a new one would make it look newer than its successor.
         let last = request.seen.fence;
         let next = Number { delegation: self.cx.online.number, n: last.n.saturating_add(1), ..last };
-        let fence = *machine.reboot_fence.get_or_insert(next);
+        let (fence, boot) = *machine.reboot.get_or_insert((next, request.status.boot));
         let node = machine.retirement.order.node.clone();
         // With `reinstall`, the boot image waits minutes for its answer, and not just seconds.
         let action = Action::Reboot { reinstall: true };
-        let command = Command { fence, node, key, action, expires_at: self.now.unix() + VALID_S };
+        let command =
+            Command { fence, node, key, action, expires_at: self.now.unix() + VALID_S, boot: Some(boot) };
         Ok((fence > last).then(|| self.cx.sign(&command)))
     }
 
@@ -130,7 +131,12 @@ impl Core {
             return Err(MachineError::from(EraseRefusal::RetiredChanged(key)).into());
         }
         self.cx.store.write(|tx| {
-            let row = ErasureRow { target: target.clone(), state: EraseState::Ordered, reboot_fence: None };
+            let row = ErasureRow {
+                target: target.clone(),
+                state: EraseState::Ordered,
+                reboot_fence: None,
+                reboot_from: None,
+            };
             tx.put(ERASURES, &erasure_key(key), &row)?;
             let what = format!("erase of disk {} in the retired machine {key} ordered", target.disk);
             events::note(tx, now.unix_ms, target.node.as_str(), what, Some(by.key))?;

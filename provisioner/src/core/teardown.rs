@@ -99,8 +99,12 @@ impl Transaction<'_> {
                 continue;
             }
             if let TeardownWork::Erase(erase) = &target.work {
-                let row =
-                    ErasureRow { target: *erase.clone(), state: EraseState::Ordered, reboot_fence: None };
+                let row = ErasureRow {
+                    target: *erase.clone(),
+                    state: EraseState::Ordered,
+                    reboot_fence: None,
+                    reboot_from: None,
+                };
                 self.tx.put(ERASURES, &erasure_key(target.key), &row)?;
             }
             let fence = self.tx.next_number(self.cx.online.number)?;

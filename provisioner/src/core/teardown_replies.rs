@@ -87,6 +87,8 @@ impl Core {
                         key: target.key,
                         action: Action::Leave,
                         expires_at,
+                        // An interrupted departure is meant to continue after a reboot.
+                        boot: Some(request.status.boot),
                     }))
                 }
                 TeardownWork::Impossible { .. } => None,

@@ -5,7 +5,7 @@ use crate::machines::former_nodes::Retirement;
 use crate::store::rows::{ERASURES, KEYS, erasure_key};
 use crate::store::{Read, StoreError};
 use muster_protocol::condition::{Condition, ConditionCode};
-use muster_protocol::ids::Number;
+use muster_protocol::ids::{InstanceId, Number};
 use muster_protocol::inventory::Disk;
 use muster_protocol::keys::Fingerprint;
 use std::collections::BTreeMap;
@@ -23,8 +23,8 @@ pub struct RetiredMachine {
     address: IpAddr,
     heard_mono_ms: u64,
     pub state: RetiredState,
-    /// The command that has sent it to its boot image, until it waits there.
-    pub reboot_fence: Option<Number>,
+    /// The number and boot of the command that has sent it to its boot image, until it waits there.
+    pub reboot: Option<(Number, InstanceId)>,
 }
 
 pub enum RetiredState {
@@ -44,14 +44,9 @@ impl RetiredMachines {
         state: RetiredState,
     ) -> &mut RetiredMachine {
         let key = from.fingerprint();
-        let reboot_fence = self.0.remove(&key).and_then(|before| before.reboot_fence);
-        let machine = RetiredMachine {
-            retirement,
-            address: from.address,
-            heard_mono_ms: now.mono_ms,
-            state,
-            reboot_fence,
-        };
+        let reboot = self.0.remove(&key).and_then(|before| before.reboot);
+        let machine =
+            RetiredMachine { retirement, address: from.address, heard_mono_ms: now.mono_ms, state, reboot };
         self.0.entry(key).or_insert(machine)
     }
 

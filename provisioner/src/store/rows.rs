@@ -269,6 +269,9 @@ pub struct CommandRow {
     pub node: NodeName,
     pub action: Action,
     pub expires_at: u64,
+    /// The boot from which the node first reported after the command was given.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<InstanceId>,
 }
 
 /// By their fence.

@@ -190,7 +190,7 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     growing("0.4.0/row-event-operator", 1, &EventRow { operator: Some("alex".into()), ..event });
     let current = CurrentRow { number: number(11), content: Digest([1; 32]), expires_at: 2 };
     growing("0.1.0/row-current", 1, &current);
-    let row = |Command { node, action, expires_at, .. }| CommandRow { node, action, expires_at };
+    let row = |Command { node, action, expires_at, .. }| CommandRow { node, action, expires_at, boot: None };
     growing("0.1.0/row-command", 1, &commands().into_iter().map(row).collect::<Vec<_>>());
     let changes: Vec<CommandRow> = commands_for_changes().into_iter().map(row).collect();
     growing("0.1.0/row-command-changes", 1, &changes);

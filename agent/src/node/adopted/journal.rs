@@ -7,7 +7,7 @@ use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
-pub(crate) const JOURNAL: &str = "/var/lib/muster/adopted";
+pub(crate) const JOURNAL: &str = crate::state::ADOPTION_JOURNAL;
 /// The agent's own program. On machines that Muster boots, the boot image puts it into memory.
 pub(crate) const AGENT: &str = "/var/lib/muster/bin/muster-agent";
 pub(crate) const SERVICE: &str = "muster-agent.service";

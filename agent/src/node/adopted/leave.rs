@@ -12,6 +12,7 @@ use crate::remove::{Mounted, remove_tree};
 use crate::state::{HOME, MANIFEST, Root};
 use crate::tasks::blocking;
 use anyhow::{Context, ensure};
+use muster_protocol::wire;
 use std::fs;
 use std::io;
 
@@ -27,7 +28,7 @@ const NOT_ADOPTED: &str = "this machine was not adopted, so there is nothing to 
 pub(crate) fn begin(root: &Root) -> anyhow::Result<Journal> {
     let journal = Journal::load(root)?.context(NOT_ADOPTED)?;
     let journal = Journal { leaving: true, ..journal };
-    journal.save(root)?;
+    root.write_or_remember(JOURNAL, &wire::encode(&journal))?;
     // The gate refuses to start k3s, also where systemd cannot be asked to stop it.
     hold::hold(root)?;
     Ok(journal)
@@ -53,6 +54,8 @@ pub(crate) fn undo(root: &Root) -> anyhow::Result<()> {
     let created = journal.created.iter().map(String::as_str).filter(|path| !OWN.contains(path));
     for path in created.chain(LARGE) {
         remove(root, path)?;
+        // On a full disk, `begin` is saved only once something was deleted.
+        let _still_full = root.save_remembered();
     }
     Ok(hosts::write(root, "")?)
 }

@@ -3,11 +3,10 @@
 //! systemd's `mask` would be lost with a restart, because `/etc` of a node is read-only.
 
 use crate::clock::uptime_ms;
-use crate::state::{Root, StateError};
+use crate::state::{HOLD, Root, StateError};
 use std::time::Duration;
 
-const HOLD: &str = "/var/lib/muster/gate/hold";
-/// The same while the machine shuts down. This one is meant to be lost. It may contain the uptime at which it ends.
+/// As [`HOLD`], while the machine shuts down. This one is meant to be lost. It may contain the uptime at which it ends.
 const UNTIL_BOOT: &str = "/run/muster/hold";
 
 pub fn is_held(root: &Root) -> bool {
@@ -16,7 +15,7 @@ pub fn is_held(root: &Root) -> bool {
 }
 
 pub fn hold(root: &Root) -> Result<(), StateError> {
-    root.write(HOLD, b"", 0o600)
+    root.write_or_remember(HOLD, b"")
 }
 
 pub fn hold_until_boot(root: &Root) -> Result<(), StateError> {

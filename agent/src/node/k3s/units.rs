@@ -4,6 +4,8 @@ use crate::program::{Program, RunError};
 use crate::state::Root;
 use anyhow::{Context, anyhow, ensure};
 use muster_protocol::ids::Role;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Duration;
@@ -80,7 +82,19 @@ pub(crate) async fn stop(unit: &str) -> anyhow::Result<()> {
 }
 
 pub(crate) async fn reboot(root: &Root) -> anyhow::Result<()> {
-    run(&own_systemctl(root), &["reboot", "--no-block"], SYSTEMCTL_TIMEOUT).await.map(drop)
+    let asked = run(&own_systemctl(root), &["reboot", "--no-block"], SYSTEMCTL_TIMEOUT).await;
+    match asked {
+        // A failing disk may not deliver the program. To systemd, this signal is Ctrl-Alt-Del.
+        Err(error) if is_service_of_systemd(root) && error.is::<RunError>() => {
+            tracing::warn!("{error:#}; signalling systemd instead");
+            kill(Pid::from_raw(1), Signal::SIGINT).context("cannot signal systemd")
+        }
+        asked => asked.map(drop),
+    }
+}
+
+fn is_service_of_systemd(root: &Root) -> bool {
+    root.is_system() && root.exists("/run/systemd/system") && Pid::parent().as_raw() == 1
 }
 
 pub(crate) async fn power_off(root: &Root) -> anyhow::Result<()> {

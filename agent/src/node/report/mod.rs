@@ -13,3 +13,5 @@ pub(crate) mod volumes;
 
 /// Answers `muster status` and serves metrics.
 pub(crate) mod lan;
+/// Whether `/var` can be written.
+pub(crate) mod system_disk;

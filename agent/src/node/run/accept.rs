@@ -2,6 +2,7 @@
 //!
 //! If one part is invalid, the others are still accepted, and the old version of that part stays in use.
 
+use crate::clock::{unix_ms, uptime_ms};
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::gate::registries::{Registries, RegistryError};
 use crate::node::k3s::gate::{GRANT, restore};
@@ -18,8 +19,8 @@ use muster_protocol::manifest::Manifest;
 use muster_protocol::registry::LoginError;
 use muster_protocol::roster::Roster;
 use muster_protocol::signed::{Clock, Recipient, Signed, SignedBy, Trust, Verified, VerifyError};
-use muster_protocol::sync::SyncReply;
-use muster_protocol::wire::Undecodable;
+use muster_protocol::sync::{SyncReply, SyncRequest};
+use muster_protocol::wire::{self, Undecodable};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotAccepted {
@@ -48,7 +49,7 @@ impl NotAccepted {
     }
 }
 
-/// Accepts everything that a reply contains. `now` is the Unix time, if the clock can be right.
+/// Accepts everything that a reply contains. `now` is the result of [`read_reply_time`].
 /// Returns whether anything is new.
 pub(super) fn reply(node: &mut NodeState, reply: &SyncReply, now: Option<u64>) -> bool {
     let NodeState { root, machine, local, memory, shared, .. } = node;
@@ -158,9 +159,9 @@ fn keep_manifest(
     signed: &Signed<Manifest>,
     verified: &Verified<Manifest>,
 ) -> Result<(), NotAccepted> {
-    root.write_if_other(MANIFEST, &muster_protocol::wire::encode(signed), 0o600)?;
+    root.write_or_remember(MANIFEST, &wire::encode(signed))?;
     numbers.note_manifest(verified);
-    Ok(root.save(SEEN, &numbers)?)
+    Ok(root.write_or_remember(SEEN, &wire::encode(&numbers))?)
 }
 
 pub(crate) fn roster(root: &Root, trust: &Trust, signed: &Signed<Roster>) -> Result<Roster, NotAccepted> {
@@ -170,9 +171,12 @@ pub(crate) fn roster(root: &Root, trust: &Trust, signed: &Signed<Roster>) -> Res
     let verified = signed
         .verify(SignedBy::Online(trust), &recipient)
         .map_err(|source| NotAccepted::refused("roster", source))?;
-    root.write_if_other(ROSTER, &muster_protocol::wire::encode(signed), 0o600)?;
+    root.write_or_remember(ROSTER, &wire::encode(signed))?;
     let delegation = numbers.delegation.max(verified.delegation());
-    root.save(SEEN, &Numbers { roster: verified.accepted(), delegation, ..numbers })?;
+    root.write_or_remember(
+        SEEN,
+        &wire::encode(&Numbers { roster: verified.accepted(), delegation, ..numbers }),
+    )?;
     Ok(verified.into_inner())
 }
 
@@ -212,11 +216,26 @@ pub(crate) fn wants_grant(root: &Root, local: &LocalState) -> bool {
 /// The provisioner's time,
 /// if it answers our own request and is not earlier than the build time of this image.
 pub(crate) fn clock(trust: &Trust, delegation: u32, nonce: [u8; 16], signed: &Signed<Clock>) -> Option<u64> {
+    verify_time(trust, delegation, nonce, signed).filter(|unix_ms| unix_ms / 1000 >= trust.build_epoch)
+}
+
+/// The Unix time by which a reply's statements expire: that of the provisioner, which has also set their expiry. The
+/// node's own clock counts only if the reply has no time, and only if that clock can be right.
+pub(super) fn read_reply_time(trust: &Trust, request: &SyncRequest, reply: &SyncReply) -> Option<u64> {
+    let signed = request.clock_nonce.zip(reply.clock.as_ref().or(reply.unconfirmed_clock.as_ref()));
+    match signed.and_then(|(nonce, clock)| verify_time(trust, request.seen.delegation, nonce, clock)) {
+        Some(signed_ms) => {
+            let delay_ms = uptime_ms().saturating_sub(request.status.uptime_ms);
+            Some(signed_ms.saturating_add(delay_ms) / 1000)
+        }
+        None => Some(unix_ms() / 1000).filter(|now| *now >= trust.build_epoch),
+    }
+}
+
+fn verify_time(trust: &Trust, delegation: u32, nonce: [u8; 16], signed: &Signed<Clock>) -> Option<u64> {
     let recipient = Recipient { delegation, ..Recipient::default() };
-    let verified = signed.verify(SignedBy::Online(trust), &recipient).ok()?;
-    let said = verified.get();
-    let possible = said.nonce == nonce && said.unix_ms / 1000 >= trust.build_epoch;
-    possible.then_some(said.unix_ms)
+    let said = signed.verify(SignedBy::Online(trust), &recipient).ok()?.into_inner();
+    (said.nonce == nonce).then_some(said.unix_ms)
 }
 
 #[cfg(test)]

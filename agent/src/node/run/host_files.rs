@@ -4,6 +4,7 @@
 use crate::node::adopted::hosts;
 use crate::node::adopted::journal::Journal;
 use crate::node::k3s::gate::config::registration;
+use crate::node::run::ssh_keys::write_ssh_keys;
 use crate::state::{BootRecord, Root, StateError, TIME_SERVERS};
 use muster_protocol::ids::Role;
 use muster_protocol::manifest::{Manifest, Registration};
@@ -12,7 +13,6 @@ use std::net::Ipv4Addr;
 
 const HOSTS: &str = "/run/muster/hosts";
 const RESOLV: &str = "/run/muster/resolv.conf";
-const AUTHORIZED_KEYS: &str = "/var/lib/muster/ssh/authorized_keys";
 
 /// Writes the files that changed. `boot` has this node's current address and lease.
 pub(super) fn write(root: &Root, manifest: &Manifest, boot: &BootRecord) -> Result<(), StateError> {
@@ -21,7 +21,7 @@ pub(super) fn write(root: &Root, manifest: &Manifest, boot: &BootRecord) -> Resu
         return if journal.leaving { Ok(()) } else { hosts::write(root, &names(manifest)) };
     }
     // A failure of the other files must not keep a revoked key, nor a full /var the old names.
-    let keys = root.write_if_other(AUTHORIZED_KEYS, manifest.authorized_keys_file().as_bytes(), 0o600);
+    let keys = write_ssh_keys(root, manifest.authorized_keys_file().as_bytes());
     let own = boot.address.map(|cidr| cidr.address);
     root.write_if_other(HOSTS, hosts(manifest, own).as_bytes(), 0o644)?;
     let dns = if manifest.network.dns.is_empty() { &boot.dns } else { &manifest.network.dns };
@@ -29,7 +29,7 @@ pub(super) fn write(root: &Root, manifest: &Manifest, boot: &BootRecord) -> Resu
     if !dns.is_empty() || !root.exists(RESOLV) {
         root.write_if_other(RESOLV, resolv(dns).as_bytes(), 0o644)?;
     }
-    keys.map(drop)
+    keys
 }
 
 /// Writes the time servers of a lease, unless it has none or some are declared. Returns whether the file changed.
@@ -84,6 +84,7 @@ fn resolv(servers: &[Ipv4Addr]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::run::ssh_keys::AUTHORIZED_KEYS;
     use crate::testing::{Cluster, a_boot, scratch};
 
     #[test]

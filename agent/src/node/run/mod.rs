@@ -5,6 +5,8 @@ pub mod service;
 
 /// Carries out what a round decides.
 mod actions;
+/// Watches the file system of `/var`.
+mod disk_watch;
 /// Builds the node's status.
 pub mod health;
 /// Warns of lost kernel arguments.
@@ -61,6 +63,8 @@ mod settings;
 mod settings_watch;
 /// Marks the booted slot as good.
 mod slot;
+/// Writes the authorized SSH keys.
+mod ssh_keys;
 /// Decides what the trials of settings need in each round.
 pub mod trial_runner;
 

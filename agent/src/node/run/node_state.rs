@@ -3,7 +3,7 @@
 use crate::clock::{unix_ms, uptime_ms};
 use crate::detect;
 use crate::node::boot_info::MachineInfo;
-use crate::node::k3s::gate::local::LocalState;
+use crate::node::k3s::gate::local::{LocalState, ask_gate};
 use crate::node::report::lan::SharedStatus;
 use crate::node::report::stages::{BootStages, begins};
 use crate::node::run::prepare::Meter;
@@ -39,7 +39,10 @@ impl NodeState {
         let local = LocalState::read(&root).context("reading this node's files")?;
         let machine = MachineInfo::read(&root, boot_record, &inventory).context("reading the boot record")?;
         let roster = root.roster(&local.trust).context("reading the roster")?;
-        host_files::write(&root, local.manifest.get(), &machine.boot).context("writing hosts and keys")?;
+        let mut memory =
+            Memory { started_ms, timeline: BootStages::load(&root, &machine.boot), ..Memory::default() };
+        memory.problems.check(Topic::Numbers, root.mirror_numbers());
+        memory.problems.check(Topic::Hosts, host_files::write(&root, local.manifest.get(), &machine.boot));
         if local.manifest.get().kata.is_some() {
             sandbox::load_modules(&root, sandbox::MODPROBE_TIMEOUT).await;
         }
@@ -54,8 +57,6 @@ impl NodeState {
             shared.set_roster(roster.into_inner());
         }
         tracing::info!(node = %local.manifest.get().node, role = %local.manifest.get().role, "starting the node service");
-        let memory =
-            Memory { started_ms, timeline: BootStages::load(&root, &machine.boot), ..Memory::default() };
         let quorum = watch::Sender::new(QuorumView::unknown(local.manifest.get().role));
         Ok(Self { root, local, machine, shared, seen: Seen::default(), memory, quorum })
     }
@@ -66,6 +67,11 @@ impl NodeState {
             let written = host_files::write(&self.root, self.local.manifest.get(), &self.machine.boot);
             self.memory.problems.check(Topic::Hosts, written);
         }
+    }
+
+    /// Whether a k3s that is stopped now could start again.
+    pub(super) fn can_start_k3s(&self) -> bool {
+        self.seen.system_disk.fault.is_none() && ask_gate(&self.root, &self.local).is_ok()
     }
 
     /// Builds the status, and records the stage `ready` when the node first reaches it.

@@ -108,8 +108,7 @@ impl Observer {
         let steady_s = self.steady_clock.advance(&node.root, now);
         node.seen.certificates_left_s = node.seen.certificates_end.map(|end| end.saturating_sub(steady_s));
         let is_turn = |end| certificates::is_turn(end, manifest, now.unix_s);
-        node.seen.may_renew =
-            node.seen.certificates_end.is_some_and(is_turn) && ask_gate(&node.root, &node.local).is_ok();
+        node.seen.may_renew = node.seen.certificates_end.is_some_and(is_turn) && node.can_start_k3s();
         let mut storage = Storage::new(&manifest.k3s, node.machine.boot.adopted);
         storage.data_disks = node.seen.data_disks.working.clone();
         storage.deleted_on_leaving = Journal::load(&node.root).ok().flatten().map(|journal| journal.created);
@@ -149,8 +148,11 @@ impl Seen {
         }
         match manifest.role {
             Role::Server => {
-                self.before =
-                    record_and_data(root).inspect_err(|error| problems.error(Topic::Record, error)).ok();
+                match record_and_data(root).inspect_err(|error| problems.error(Topic::Record, error)) {
+                    // Nothing changes on such a disk. Without a report about etcd, this server could pass for dead.
+                    Err(error) if error.is_disk_fault() => {}
+                    read => self.before = read.ok(),
+                }
                 self.observe_servers(&manifest.k3s, prober).await;
             }
             Role::Worker => {

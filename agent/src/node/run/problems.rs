@@ -11,6 +11,7 @@ words!(
         Address = "address",
         Clock = "clock",
         ClockFile = "clock file",
+        Command = "command",
         Files = "files",
         Gate = "gate",
         Grant = "grant",
@@ -29,6 +30,7 @@ words!(
         Provisioner = "provisioner",
         Record = "record",
         Registries = "registries",
+        Reserve = "reserve",
         Roster = "roster",
         SealedToken = "sealed token",
         Settings = "settings",
@@ -39,6 +41,7 @@ words!(
         Systemd = "systemd",
         Token = "token",
         Trial = "trial",
+        Unsaved = "unsaved",
         Version = "version",
         Vip = "virtual address",
     }
@@ -56,10 +59,13 @@ impl Topic {
     /// For errors of the OS, which bring no hint of their own.
     fn default_hint(self) -> Option<&'static str> {
         match self {
-            Self::Hosts => {
-                Some("check that its disk is writable and not full; a revoked SSH key may work until then")
-            }
+            Self::Hosts => Some(
+                "check that its disk is writable and not full; a revoked SSH key may work, at least after a reboot",
+            ),
             Self::Lan => Some("stop the program that uses the port; `ss -lntup` on the node names it"),
+            Self::Unsaved => Some(
+                "repair /var; until then, a reboot without the provisioner loses its latest edits and revocations",
+            ),
             _ => None,
         }
     }
@@ -70,13 +76,16 @@ impl Topic {
         match self {
             Self::Address | Self::Lease => Always(Code::Address),
             Self::Clock | Self::Ntp => Always(Code::Clock),
+            Self::Command => Always(Code::CommandRefused),
             Self::Files => Always(Code::Download),
             Self::Hosts => Always(Code::HostFiles),
             Self::Kata | Self::KataDeploy | Self::Shm => Always(Code::KataProblem),
             Self::Lan => Always(Code::StatusPorts),
             Self::Login | Self::Logins | Self::Registries => Always(Code::Registries),
             Self::Manifest | Self::Roster => Always(Code::UpdateRefused),
-            Self::Leaving | Self::Numbers | Self::State | Self::Trial => Always(Code::StateFiles),
+            Self::Leaving | Self::Numbers | Self::State | Self::Trial | Self::Unsaved => {
+                Always(Code::StateFiles)
+            }
             Self::Slot => Always(Code::OsSlot),
             Self::Vip => Always(Code::VipUnavailable),
             Self::Gate
@@ -90,8 +99,8 @@ impl Topic {
             Self::Version => UnlessReady(Code::ClusterWaits),
             Self::Provisioner if has_started_k3s => UnlessReady(Code::ProvisionerUnreachable),
             Self::Provisioner => UnlessReady(Code::NeedsProvisioner),
-            // The clock's file only speeds up the next boot. Failed settings reach the status with the evidence.
-            Self::ClockFile | Self::Settings => LogOnly,
+            // A disk that refuses these files has a condition of its own, and so have failed settings.
+            Self::ClockFile | Self::Reserve | Self::Settings => LogOnly,
         }
     }
 }

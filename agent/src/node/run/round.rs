@@ -10,6 +10,7 @@ use crate::node::k3s::gate::record::{DatastoreFiles, GateState};
 use crate::node::k3s::gate::restore::is_old;
 use crate::node::k3s::units::UnitState;
 use crate::node::report::stages::BootStages;
+use crate::node::report::system_disk::SystemDiskSeen;
 use crate::node::report::usage::Usage;
 use crate::node::report::volumes::DiskUse;
 use crate::node::run::lease::node_ip::Restarts;
@@ -91,6 +92,7 @@ pub struct Seen {
     /// A command stopped k3s, and the gate refuses to start it.
     pub is_held: bool,
     pub(super) disk_use: DiskUse,
+    pub(super) system_disk: SystemDiskSeen,
     pub(super) data_disks: DataDisksSeen,
     pub(super) gpu: Option<GpuSeen>,
     pub(super) health: Health,

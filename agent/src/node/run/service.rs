@@ -4,7 +4,7 @@
 //! Slow work (installing files, commands, requests to the provisioner) runs in tasks beside the loop, one of each
 //! kind. The loop waits for those whose result it needs at once. The others are polled by their owners in each round.
 
-use crate::clock::{unix_ms, uptime_ms};
+use crate::clock::uptime_ms;
 use crate::node::adopted::leave;
 use crate::node::notify::notify;
 use crate::node::report::health::restarts;
@@ -12,6 +12,7 @@ use crate::node::report::lan;
 use crate::node::report::lan::metrics::Extra;
 use crate::node::run::backup::BackupCopy;
 use crate::node::run::commands::CommandRunner;
+use crate::node::run::disk_watch::SystemDiskWatch;
 use crate::node::run::file_installer::FileInstaller;
 use crate::node::run::kernel_args::check_kernel_args;
 use crate::node::run::node_state::NodeState;
@@ -58,6 +59,7 @@ pub struct ServiceOptions {
 struct Service {
     node: NodeState,
     observer: Observer,
+    system_disk: SystemDiskWatch,
     port_watch: PortWatch,
     clocks: Samples,
     settings: AppliedSettings,
@@ -165,6 +167,7 @@ impl Service {
         let systems = Systems::read(root, &machine.boot, machine.arch, local.trust.cluster);
         Ok(Self {
             observer,
+            system_disk: SystemDiskWatch::default(),
             port_watch: PortWatch::default(),
             clocks: Samples::default(),
             settings: AppliedSettings::default(),
@@ -211,6 +214,9 @@ impl Service {
     /// Updates `node.seen`. Returns the uptime after the slow probes, which is the time of this round's decisions.
     async fn observe(&mut self) -> u64 {
         let node = &mut self.node;
+        if !self.commands.is_leaving() {
+            self.system_disk.follow(node, uptime_ms());
+        }
         self.port_watch.follow(node, uptime_ms()).await;
         self.observer.follow_address(node).await;
         self.observer.follow_data_disks(node);
@@ -335,7 +341,7 @@ impl Service {
         if let Some(offer) = reply.backup {
             self.backup.offered(offer, artifacts, &node.shared, uptime_ms());
         }
-        let now = Some(unix_ms() / 1000).filter(|now| *now >= node.local.trust.build_epoch);
+        let now = accept::read_reply_time(&node.local.trust, &request, &reply);
         let changed = accept::reply(node, &reply, now);
         self.commands.start_next(node, &mut self.installer, artifacts, &reply.commands, now);
         self.workloads.handle_reply(node, request.workloads.as_ref(), reply.workloads);

@@ -4,7 +4,7 @@ use crate::clock::uptime_ms;
 use crate::node::artifacts::versions::Version;
 use crate::node::k3s::gate::config::started_with;
 use crate::node::k3s::gate::environment::lacks_environment;
-use crate::node::k3s::gate::local::{LocalState, ask_gate};
+use crate::node::k3s::gate::local::LocalState;
 use crate::node::k3s::{files, units};
 use crate::node::probe::Prober;
 use crate::node::run::actions::restart_k3s;
@@ -139,7 +139,7 @@ impl TrialHost for NodeState {
     }
 
     fn is_gate_open(&self) -> bool {
-        ask_gate(&self.root, &self.local).is_ok()
+        self.can_start_k3s()
     }
 
     fn is_revert_due(&self) -> bool {

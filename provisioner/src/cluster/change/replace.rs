@@ -142,7 +142,9 @@ pub(super) fn drain(change: &Change, life: Life, helper: Helper<'_>) -> Result<(
     let Some((by, nodes)) = helper else { return Err(Next::Wait(Wait::NoApi)) };
     match life {
         Life::Runs { .. } if is_ready(nodes, &change.node) => {
-            let drain = Action::Drain { node: change.node.clone(), force: change.force };
+            // A kubelet with a read-only disk stays Ready, but ends no pod.
+            let skips_stuck_pods = change.work.leaves().is_some();
+            let drain = Action::Drain { node: change.node.clone(), force: change.force, skips_stuck_pods };
             Err(Next::Command(by.clone(), drain))
         }
         Life::Runs { .. } | Life::Off => Ok(()),

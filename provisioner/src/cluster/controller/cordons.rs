@@ -70,7 +70,7 @@ pub(super) fn follow(
         is_pending(&uncordon) || recently(&subject(helper, &uncordon))
     };
     cordons(record).retain(|node, cordon| {
-        let drain = Action::Drain { node: node.clone(), force: false };
+        let drain = Action::Drain { node: node.clone(), force: false, skips_stuck_pods: false };
         nodes.iter().any(|seen| seen.name == *node) && (*cordon != Cordon::ByHand || is_pending(&drain))
     });
     commands.retain(|(to, action)| match action {

@@ -20,7 +20,7 @@ use crate::config::checked::{Config, Os};
 use crate::config::identity::IdentityChange;
 use muster_protocol::compat;
 use muster_protocol::grant::{Action, CommandResult};
-use muster_protocol::ids::{NodeName, Number, Role};
+use muster_protocol::ids::{InstanceId, NodeName, Number, Role};
 use muster_protocol::manifest::Versions;
 use muster_protocol::order::PlanId;
 use muster_protocol::system::SystemId;
@@ -47,6 +47,8 @@ pub enum Event<'a> {
         /// A worker's load balancer reaches a server.
         reaches_server: bool,
     },
+    /// A node is about to get its commands. From now on, they are valid only in this boot.
+    Fetches { node: &'a NodeName, boot: InstanceId },
     /// A machine starts its boot image. `installed` is the order under which its disk was installed.
     Boots { node: &'a NodeName, installed: Option<Number>, adopted: bool },
     /// A worker came back with an empty disk, and `cluster.toml` allows to replace it then.
@@ -112,6 +114,12 @@ impl Controller {
                 }
                 if let Some(facts) = facts {
                     unsaved.decide(moment, facts);
+                }
+            }
+            Event::Fetches { node, boot } => {
+                for (fence, row) in unsaved.next.commands.iter_mut().filter(|(_, row)| row.node == *node) {
+                    row.boot.get_or_insert(boot);
+                    unsaved.to_save.commands.insert(*fence, Some(row.clone()));
                 }
             }
             Event::Boots { node, installed, adopted } => {

@@ -160,7 +160,7 @@ impl Unsaved {
         }
         let fence = self.number();
         let expires_at = moment.now_unix + maintenance::kind(&action).valid_s;
-        let row = CommandRow { node, action, expires_at };
+        let row = CommandRow { node, action, expires_at, boot: None };
         self.to_save.commands.insert(fence, Some(row.clone()));
         self.next.commands.insert(fence, row);
         fence
@@ -226,6 +226,11 @@ impl Controller {
     /// Whether a command was given and is not answered yet.
     pub fn is_pending(&self, command: Number) -> bool {
         self.commands.contains_key(&command)
+    }
+
+    /// Whether this node has commands that need [`Event::Fetches`] before they are sent.
+    pub fn has_unbound_commands(&self, node: &NodeName) -> bool {
+        self.commands.values().any(|row| row.node == *node && row.boot.is_none())
     }
 
     /// Calls `look` with what a decision may look at.

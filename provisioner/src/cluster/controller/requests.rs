@@ -168,7 +168,7 @@ impl Controller {
             }
             Request::Drain { node, force } => {
                 cordons::drain_by_hand(&mut unsaved.next, moment, node);
-                let action = Action::Drain { node: node.clone(), force };
+                let action = Action::Drain { node: node.clone(), force, skips_stuck_pods: false };
                 unsaved.command_by_hand(moment, node, self.helper(moment)?, action);
             }
             Request::Uncordon(node) => unsaved.uncordon(self, moment, node)?,
@@ -260,9 +260,10 @@ impl Unsaved {
             self.next.record.rollout.queue.clear();
         }
         // A drain that failed a moment ago may have lacked `force`.
-        self.next
-            .tried
-            .remove(&maintenance::subject(node, &Action::Drain { node: node.clone(), force: false }));
+        self.next.tried.remove(&maintenance::subject(
+            node,
+            &Action::Drain { node: node.clone(), force: false, skips_stuck_pods: false },
+        ));
         match moment.config.machine(node).map(|machine| machine.role) {
             Some(Role::Server) => {
                 self.yield_lock_to(moment, node);

@@ -31,7 +31,13 @@ pub enum BadCall {
 }
 
 /// Flags that are accepted but have no effect, because there are no pods.
-const NO_EFFECT: &[&str] = &["--ignore-daemonsets", "--delete-emptydir-data", "--force", "--force-conflicts"];
+const NO_EFFECT: &[&str] = &[
+    "--ignore-daemonsets",
+    "--delete-emptydir-data",
+    "--force",
+    "--force-conflicts",
+    "--skip-wait-for-delete-timeout",
+];
 
 pub fn parse(args: &[String]) -> Result<Call> {
     let mut call = Call { field_manager: "kubectl".to_owned(), ..Call::default() };

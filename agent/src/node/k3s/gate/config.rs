@@ -4,7 +4,7 @@
 //! get only keys that `k3s agent` knows, because it exits on any other.
 
 use super::timers;
-use crate::state::Root;
+use crate::state::{Root, StateError};
 use muster_protocol::ids::NodeName;
 use muster_protocol::k3s::labels::kubelet_may_set;
 use muster_protocol::k3s::options;
@@ -154,12 +154,28 @@ fn sans(manifest: &Manifest) -> Vec<String> {
     sans
 }
 
+/// The first line of [`CONFIG`], while the disk has an older one.
+const UNSAVED_HEADER: &str = "/run/muster/k3s-config-header";
 const HEADER: &str = "# Written by muster-agent k3s-gate at each start, manifest ";
 
 /// The number of the manifest with which k3s was last started.
 pub(crate) fn started_with(root: &Root) -> Option<muster_protocol::ids::Number> {
-    let text = String::from_utf8(root.read(CONFIG).ok()??).ok()?;
-    text.lines().next()?.strip_prefix(HEADER)?.strip_suffix('.')?.parse().ok()
+    let text = [UNSAVED_HEADER, CONFIG].into_iter().find_map(|path| root.read(path).ok()?)?;
+    String::from_utf8(text).ok()?.lines().next()?.strip_prefix(HEADER)?.strip_suffix('.')?.parse().ok()
+}
+
+/// Writes [`CONFIG`]. A full disk is no error if only the header would change, because the kubelet must run to free space.
+pub(super) fn write_config(root: &Root, text: &str) -> Result<(), StateError> {
+    let Err(error) = root.write_if_other(CONFIG, text.as_bytes(), 0o600) else {
+        return root.remove(UNSAVED_HEADER);
+    };
+    let saved = root.read(CONFIG)?.unwrap_or_default();
+    match text.split_once('\n').zip(String::from_utf8_lossy(&saved).split_once('\n')) {
+        Some(((header, options), (_, saved_options))) if options == saved_options => {
+            root.write(UNSAVED_HEADER, header.as_bytes(), 0o600)
+        }
+        Some(_) | None => Err(error),
+    }
 }
 
 /// Flat YAML. All values are JSON strings, so that `0600` and `true` stay text.

@@ -55,7 +55,7 @@ use local::LocalState;
 use muster_protocol::names::is_plain_name;
 
 use archive::archive;
-use config::{AGENT_TOKEN, CONFIG, Datastore, TOKEN, TokenFiles, fall_back};
+use config::{AGENT_TOKEN, Datastore, TOKEN, TokenFiles, fall_back};
 use decide::StartMode;
 use dropin::no_drop_in;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
@@ -262,7 +262,7 @@ fn common(root: &Root, local: &LocalState, address: Option<Ipv4Addr>, yaml: &str
     for (name, text) in local.manifest.get().settings.files.iter().filter(|(name, _)| is_plain_name(name)) {
         root.write_if_other(&format!("{FILES}/{name}"), text.as_bytes(), 0o600)?;
     }
-    root.write_if_other(CONFIG, format!("{yaml}{flannel}").as_bytes(), 0o600)?;
+    config::write_config(root, &format!("{yaml}{flannel}"))?;
     for key in config::left_out(local.manifest.get()) {
         tracing::warn!(key, "ignoring a [k3s] extra setting that would prevent k3s from starting");
     }

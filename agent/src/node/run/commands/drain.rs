@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep};
 
 /// Evicting the pods of a node may take so long.
 const DRAIN_S: u64 = 300;
+/// The seconds count from the end of a pod's grace period.
+const SKIP_STUCK_PODS: &str = "--skip-wait-for-delete-timeout=120";
 const LOOK_EVERY: Duration = Duration::from_secs(3);
 /// How long kubectl may go on evicting from a node that is not Ready. No kubelet will confirm that the pods have ended.
 const NOT_READY: Duration = Duration::from_secs(15);
@@ -24,6 +26,7 @@ pub(super) async fn run(
     root: &Root,
     node: &NodeName,
     force: bool,
+    skips_stuck_pods: bool,
     waits_for: &watch::Sender<Option<String>>,
 ) -> anyhow::Result<String> {
     let (k3s, prober) = (root.path(K3S), Prober::new(root.clone())?);
@@ -35,6 +38,7 @@ pub(super) async fn run(
     let mut arguments =
         vec!["kubectl", "drain", node.as_str(), "--ignore-daemonsets", "--delete-emptydir-data", &timeout];
     arguments.extend(force.then_some("--force"));
+    arguments.extend(skips_stuck_pods.then_some(SKIP_STUCK_PODS));
     let failure = tokio::select! {
         drained = call(&k3s, &arguments, None, left_s + 10) => match drained {
             Ok(said) => return Ok(said),

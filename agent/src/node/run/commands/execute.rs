@@ -59,7 +59,9 @@ pub(super) async fn run(
     }
     match action {
         Action::Unknown => bail!("this command needs a newer agent"),
-        Action::Drain { node, force } => drain::run(root, node, *force, waits_for).await,
+        Action::Drain { node, force, skips_stuck_pods } => {
+            drain::run(root, node, *force, *skips_stuck_pods, waits_for).await
+        }
         Action::Uncordon { node } => call(k3s, &["kubectl", "uncordon", node.as_str()], None, 30).await,
         Action::DeleteNode { node } => removal::delete_node(root, node).await,
         Action::MoveLeader { to } => removal::move_leader(root, *to).await,

@@ -1,14 +1,17 @@
 //! Accepts each signed command of the provisioner once.
 //!
-//! The number of a command is saved before it runs, so no command runs twice. Its result is reported until
-//! the provisioner stops sending the command.
+//! The number of a command is saved before it runs, so no command runs twice. If the disk refuses that, the number
+//! stays in memory, which is enough for a command that is valid only in this boot. A result or a refusal is reported
+//! until the provisioner stops sending the command.
 
 use crate::node::k3s::gate::local::LocalState;
 use crate::state::{Numbers, Root, SEEN, StateError};
 use muster_protocol::grant::{Action, Command, CommandResult};
-use muster_protocol::ids::{NodeName, Number};
+use muster_protocol::hint::{Hinted, in_one_line};
+use muster_protocol::ids::{InstanceId, NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::signed::{Recipient, Signed, SignedBy, Trust, Verified, VerifyError};
+use muster_protocol::wire;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum length of the text in a result.
@@ -21,6 +24,16 @@ pub struct CommandLog {
     /// Drains take minutes, so they run beside all other commands.
     drains: BTreeSet<Number>,
     results: BTreeMap<Number, CommandResult>,
+    /// Why the newest command was not run, until the status has taken that over.
+    pub(super) refusal: Option<Hinted>,
+}
+
+/// When a command arrives.
+#[derive(Debug, Clone, Copy)]
+pub struct Arrival {
+    pub boot: InstanceId,
+    /// The provisioner's Unix time, if it is known.
+    pub unix_s: Option<u64>,
 }
 
 /// What to do with a received command.
@@ -29,8 +42,9 @@ enum CommandCheck {
     Run(Verified<Command>),
     /// It is running, or its result is being reported.
     Known,
-    /// It, or a newer one, was started before this service restarted. Its result is unknown.
+    /// It, or a newer one, may have started before this service restarted. Its result is unknown.
     Unknown(Number),
+    Expired(Number),
     Refused(VerifyError),
 }
 
@@ -42,34 +56,45 @@ impl CommandLog {
         trust: &Trust,
         numbers: &Numbers,
         me: (&NodeName, Fingerprint),
-        now: Option<u64>,
+        arrival: Arrival,
     ) -> CommandCheck {
-        let to = Recipient { me: Some(me), delegation: numbers.delegation, now, ..Recipient::default() };
+        let to = Recipient { me: Some(me), delegation: numbers.delegation, ..Recipient::default() };
         let verified = match signed.verify(SignedBy::Online(trust), &to) {
             Ok(verified) => verified,
             Err(refused) => return CommandCheck::Refused(refused),
         };
-        let fence = verified.get().fence;
+        let Command { fence, boot, expires_at, .. } = *verified.get();
         if self.running == Some(fence) || self.drains.contains(&fence) || self.results.contains_key(&fence) {
             return CommandCheck::Known;
         }
-        match numbers.command {
-            Some(last) if fence <= last.number => CommandCheck::Unknown(fence),
-            Some(_) | None => CommandCheck::Run(verified),
+        if numbers.command.is_some_and(|last| fence <= last.number)
+            || boot.is_some_and(|it| it != arrival.boot)
+        {
+            CommandCheck::Unknown(fence)
+        } else if arrival.unix_s.is_some_and(|now| now > expires_at) {
+            CommandCheck::Expired(fence)
+        } else {
+            CommandCheck::Run(verified)
         }
     }
 
     /// Begins the oldest new command of a reply, unless it must wait for a running one. The provisioner sends the
-    /// others again. `now` is the Unix time, if the clock can be right.
+    /// others again.
     pub(super) fn next(
         &mut self,
         root: &Root,
         local: &LocalState,
         sent: &[Signed<Command>],
-        now: Option<u64>,
+        arrival: Arrival,
     ) -> Result<Option<Command>, StateError> {
-        let Some(command) = self.choose(&root.numbers()?, local, sent, now) else { return Ok(None) };
-        self.begin(root, &command)?;
+        let Some(command) = self.choose(&root.numbers()?, local, sent, arrival) else { return Ok(None) };
+        if let Err(error) = self.begin(root, &command) {
+            let why = format!("it cannot record the command: {}", in_one_line(&error, None));
+            let hint = "upgrade muster on the provisioner; up to 0.4.0, its commands need a writable disk";
+            let hint = command.get().boot.is_none().then(|| hint.into());
+            self.refuse(command.get().fence, Hinted { message: why, hint });
+            return Ok(None);
+        }
         Ok(Some(command.into_inner()))
     }
 
@@ -79,17 +104,22 @@ impl CommandLog {
         numbers: &Numbers,
         local: &LocalState,
         sent: &[Signed<Command>],
-        now: Option<u64>,
+        arrival: Arrival,
     ) -> Option<Verified<Command>> {
         let me = (&local.manifest.get().node, local.key.public().fingerprint());
         let mut new = Vec::new();
         for signed in sent {
-            match self.check(signed, &local.trust, numbers, me, now) {
+            match self.check(signed, &local.trust, numbers, me, arrival) {
                 CommandCheck::Run(command) => new.push(command),
                 CommandCheck::Known => {}
                 CommandCheck::Unknown(fence) => {
                     let why = "the agent restarted while this command was running, so its result is unknown";
                     self.finished(fence, Err(anyhow::anyhow!(why)));
+                }
+                CommandCheck::Expired(fence) => {
+                    let hint =
+                        "repeat it; if that fails too, correct the clock of the provisioner or of the node";
+                    self.refuse(fence, Hinted::new("the command has expired", hint));
                 }
                 CommandCheck::Refused(why) => tracing::warn!(%why, "ignoring an invalid command"),
             }
@@ -102,9 +132,19 @@ impl CommandLog {
     fn begin(&mut self, root: &Root, command: &Verified<Command>) -> Result<(), StateError> {
         let numbers = root.numbers()?;
         let delegation = numbers.delegation.max(command.delegation());
-        root.save(SEEN, &Numbers { command: command.accepted(), delegation, ..numbers })?;
+        let numbers = Numbers { command: command.accepted(), delegation, ..numbers };
+        match command.get().boot {
+            Some(_) => root.write_or_remember(SEEN, &wire::encode(&numbers))?,
+            None => root.save(SEEN, &numbers)?,
+        }
         self.note_running(command);
         Ok(())
+    }
+
+    fn refuse(&mut self, fence: Number, why: Hinted) {
+        self.finished(fence, Err(anyhow::anyhow!(why.clone().one_line())));
+        self.refusal =
+            Some(Hinted { message: format!("it has refused a command, because {}", why.message), ..why });
     }
 
     pub fn note_running(&mut self, command: &Verified<Command>) {
@@ -172,7 +212,12 @@ mod tests {
             key: Cluster::new().node(1).public().fingerprint(),
             action: Action::Snapshot { name: "before-join".into() },
             expires_at: 1_000,
+            boot: None,
         }
+    }
+
+    fn at(unix_s: u64) -> Arrival {
+        Arrival { boot: crate::testing::a_boot().boot, unix_s: Some(unix_s) }
     }
 
     fn check(command_log: &CommandLog, root: &Root, command: &Command, now: u64) -> CommandCheck {
@@ -180,7 +225,7 @@ mod tests {
         let numbers = root.numbers().unwrap();
         let name = Cluster::name(1);
         let me = (&name, cluster.node(1).public().fingerprint());
-        command_log.check(&cluster.sign(command), &cluster.trust, &numbers, me, Some(now))
+        command_log.check(&cluster.sign(command), &cluster.trust, &numbers, me, at(now))
     }
 
     #[test]
@@ -225,7 +270,7 @@ mod tests {
         let mut command_log = CommandLog::default();
         let mut next = |finished: Option<u64>| {
             finished.into_iter().for_each(|n| command_log.finished(Cluster::number(n), Ok("done".into())));
-            command_log.next(&root, &local, &sent, Some(10)).unwrap().map(|command| command.fence.n)
+            command_log.next(&root, &local, &sent, at(10)).unwrap().map(|command| command.fence.n)
         };
         assert_eq!([next(None), next(None)], [Some(5), None], "the second one waits");
         assert_eq!([next(Some(5)), next(Some(6))], [Some(6), None], "each runs once");
@@ -236,11 +281,13 @@ mod tests {
         let cluster = Cluster::new();
         let root = node(&cluster, 1);
         let local = LocalState::read(&root).unwrap();
-        let drain =
-            |n| Command { action: Action::Drain { node: Cluster::name(2), force: false }, ..command(n) };
+        let drain = |n| Command {
+            action: Action::Drain { node: Cluster::name(2), force: false, skips_stuck_pods: false },
+            ..command(n)
+        };
         let sent = [drain(5), command(6), drain(7), command(8)].map(|command| cluster.sign(&command));
         let mut log = CommandLog::default();
-        let mut next = || log.next(&root, &local, &sent, Some(10)).unwrap().map(|command| command.fence.n);
+        let mut next = || log.next(&root, &local, &sent, at(10)).unwrap().map(|command| command.fence.n);
         assert_eq!([next(), next(), next(), next()], [Some(5), Some(6), Some(7), None]);
         assert!(log.results().is_empty());
     }
@@ -249,10 +296,7 @@ mod tests {
     fn an_expired_or_foreign_command_is_refused() {
         let root = scratch();
         let command_log = CommandLog::default();
-        assert!(matches!(
-            check(&command_log, &root, &command(5), 1_001),
-            CommandCheck::Refused(VerifyError::Expired { .. })
-        ));
+        assert!(matches!(check(&command_log, &root, &command(5), 1_001), CommandCheck::Expired(_)));
         let other = Command { node: Cluster::name(2), ..command(5) };
         assert!(matches!(
             check(&command_log, &root, &other, 10),

@@ -27,6 +27,7 @@ mod upgrade;
 /// Takes this node's pods out of their Services before a reboot.
 mod withdraw;
 
+use crate::clock::uptime_ms;
 use crate::node::adopted::journal::is_adopted;
 use crate::node::adopted::leave;
 use crate::node::k3s::units::unit;
@@ -38,7 +39,7 @@ use crate::tasks::Task;
 use crate::update::systems::Systems;
 use execute::CommandContext;
 use leaving::Leaving;
-use log::CommandLog;
+use log::{Arrival, CommandLog};
 use muster_protocol::etcd::RunningDrain;
 use muster_protocol::grant::{Action, Command, CommandResult};
 use muster_protocol::ids::{NodeName, Number};
@@ -46,6 +47,8 @@ use muster_protocol::signed::{Signed, Trust};
 use std::net::SocketAddr;
 use tokio::sync::watch;
 use tokio::time::Instant;
+
+const REFUSAL_SHOWN_MS: u64 = 600_000;
 
 /// The fence of a command, and how the command ended.
 type Outcome = (Number, anyhow::Result<String>);
@@ -64,6 +67,7 @@ pub(super) struct CommandRunner {
     pub(super) task: Task<Outcome>,
     drains: Vec<Drain>,
     log: CommandLog,
+    refused_at_ms: u64,
     /// The running command changes the versions of k3s and Kata.
     is_switching: bool,
     leaving: Option<Leaving>,
@@ -76,8 +80,8 @@ impl CommandRunner {
         Self { systems, ..Self::default() }
     }
 
-    /// Starts the oldest new command of those that were `sent`, unless it must wait. `now` is the Unix time, if the
-    /// clock can be right.
+    /// Starts the oldest new command of those that were `sent`, unless it must wait. `now` is the provisioner's
+    /// Unix time, if it is known.
     pub(super) fn start_next(
         &mut self,
         node: &mut NodeState,
@@ -86,7 +90,10 @@ impl CommandRunner {
         sent: &[Signed<Command>],
         now: Option<u64>,
     ) {
-        let Command { fence, action, .. } = match self.log.next(&node.root, &node.local, sent, now) {
+        let arrival = Arrival { boot: node.machine.boot.boot, unix_s: now };
+        let next = self.log.next(&node.root, &node.local, sent, arrival);
+        self.show_refusal(&mut node.memory, matches!(next, Ok(Some(_))));
+        let Command { fence, action, .. } = match next {
             Ok(Some(command)) => command,
             Ok(None) => return,
             Err(error) => return node.memory.problems.error(Topic::Numbers, &error),
@@ -130,6 +137,16 @@ impl CommandRunner {
             }
             (fence, execute::run(&context, &action, &nodes).await)
         });
+    }
+
+    /// Most commands of the operator do not wait for their result, so the status shows a refusal for a while.
+    fn show_refusal(&mut self, memory: &mut Memory, has_begun_another: bool) {
+        if let Some(refusal) = self.log.refusal.take() {
+            self.refused_at_ms = uptime_ms();
+            memory.problems.update_hinted(Topic::Command, Some(refusal));
+        } else if has_begun_another || uptime_ms() > self.refused_at_ms + REFUSAL_SHOWN_MS {
+            memory.problems.update(Topic::Command, None);
+        }
     }
 
     /// Records how the task ended; `None` if it panicked. Returns whether there is a new result to report.

@@ -105,7 +105,10 @@ pub(super) async fn reboot(
         bail!("this machine keeps its own OS, so it cannot be reinstalled");
     }
     if reinstall && let Some(booted) = booted {
-        blocking(move || slot::expect_reinstall(cluster, &booted).map_err(Error::msg)).await?;
+        // The disk may be the reason for the reinstall. Without the mark, the boot only waits less long for its order.
+        if let Err(error) = blocking(move || slot::expect_reinstall(cluster, &booted)).await {
+            tracing::warn!("{error:#}");
+        }
     }
     if let Err(error) = units::reboot(root).await {
         // k3s may have been stopped for the reboot.

@@ -67,7 +67,10 @@ impl Scene {
 #[test]
 fn a_running_server_is_drained_stopped_and_removed_in_this_order() {
     let mut scene = Scene::replacing(leaves(Check));
-    assert_eq!(scene.does(), (leaves(Drain), vec![Action::Drain { node: name(3), force: false }]));
+    assert_eq!(
+        scene.does(),
+        (leaves(Drain), vec![Action::Drain { node: name(3), force: false, skips_stuck_pods: true }])
+    );
     scene.record.change.as_mut().unwrap().work = leaves(Leader);
     assert_eq!(scene.does(), (leaves(Stop), vec![Action::StopK3s]));
     scene.third_is_held();
@@ -149,9 +152,9 @@ fn a_server_that_the_others_need_is_not_stopped_and_a_stopped_one_starts_again()
 fn what_takes_a_server_away_is_held_back_while_the_others_need_it() {
     let config = muster::config::parse("cluster.toml", include_str!("cluster.toml")).unwrap();
     let moment = Moment { now_ms: NOW_MS, now_unix: NOW_UNIX, config: &config, newest: FENCE };
-    let stop = CommandRow { node: name(3), action: Action::StopK3s, expires_at: u64::MAX };
+    let stop = CommandRow { node: name(3), action: Action::StopK3s, expires_at: u64::MAX, boot: None };
     let remove = Action::RemoveMember { id: 3, name: member(3).name, peer: Some(address(3)) };
-    let remove = CommandRow { node: name(1), action: remove, expires_at: u64::MAX };
+    let remove = CommandRow { node: name(1), action: remove, expires_at: u64::MAX, boot: None };
     let gets = |scene: &Scene| {
         let commands = [(FENCE, stop.clone()), (NEWEST, remove.clone())];
         let mut controller = Controller::new(scene.record.clone(), commands.into());

@@ -126,7 +126,7 @@ fn a_server_changes_its_version_after_its_files_are_downloaded_and_its_pods_are_
     (1..=3).for_each(|n| scene.own(n).leader = Some(2));
     assert_eq!(scene.goes_on(), ("fetch", vec![], Some(Wait::Downloads(to()))));
     scene.latest(2).prepared = Some(to());
-    let drain = Action::Drain { node: name(2), force: false };
+    let drain = Action::Drain { node: name(2), force: false, skips_stuck_pods: false };
     assert_eq!(scene.goes_on().1, [(name(1), drain)]);
     scene.is_at(UpgradePhase::Leader);
     assert_eq!(scene.goes_on().1, [(name(2), Action::MoveLeader { to: 1 })]);
@@ -214,7 +214,7 @@ fn a_worker_is_upgraded_without_the_steps_for_etcd() {
         }
     }
     let node = name(4);
-    let drain = Action::Drain { node: node.clone(), force: false };
+    let drain = Action::Drain { node: node.clone(), force: false, skips_stuck_pods: false };
     assert_eq!(sent, [drain, Action::SwitchVersions { to: to() }, Action::Uncordon { node }]);
     assert!(scene.record.workers.is_empty(), "{:?}", scene.record.workers);
 }

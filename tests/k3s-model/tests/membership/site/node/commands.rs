@@ -6,6 +6,7 @@ use anyhow::{Context, anyhow, ensure};
 use k3s_model::ids::MemberId;
 use k3s_model::world::ActionRefused;
 use muster::cluster::maintenance::kind;
+use muster_agent::node::run::commands::log::Arrival;
 use muster_protocol::grant::{Action, Command};
 use muster_protocol::signed::Signed;
 
@@ -16,9 +17,9 @@ const LEAVE_MS: u64 = 12_000;
 
 impl Site {
     pub(super) fn start_next_command(&mut self, id: usize, sent: &[Signed<Command>]) {
-        let unix_s = self.unix_s(self.nodes[id].at);
         let node = &mut self.nodes[id];
-        let next = node.run.log.choose(&node.numbers, &node.local, sent, Some(unix_s));
+        let arrival = Arrival { boot: node.info.boot.boot, unix_s: Some(self.service.clock().unix()) };
+        let next = node.run.log.choose(&node.numbers, &node.local, sent, arrival);
         let Some(verified) = next.filter(|_| node.run.stop.is_none()) else { return };
         node.numbers.command = verified.accepted();
         node.run.log.note_running(&verified);

@@ -151,7 +151,7 @@ impl Site {
     }
 
     fn accept(&mut self, id: usize, reply: &SyncReply) {
-        let unix_s = Some(self.unix_s(self.nodes[id].at));
+        let unix_s = Some(self.service.clock().unix());
         let node = &mut self.nodes[id];
         if let Some(roster) = node.verify(&reply.roster, node.numbers.roster, None) {
             node.numbers.roster = roster.accepted();
