@@ -33,6 +33,21 @@ impl<T: Send + 'static> Task<T> {
     pub(crate) fn start_blocking(work: impl FnOnce() -> T + Send + 'static) -> Self {
         Self { handle: Some(tokio::task::spawn_blocking(work)), is_cancellable: false, due_ms: 0 }
     }
+
+    /// Takes the result of the last run, and starts `work` once in each period.
+    pub(crate) async fn poll_every(
+        &mut self,
+        period_ms: u64,
+        now_ms: u64,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let result = self.try_join().await.and_then(Result::ok);
+        if self.is_due(now_ms) {
+            *self = Self::start(work);
+            self.delay_until(now_ms + period_ms);
+        }
+        result
+    }
 }
 
 impl<T> Task<T> {

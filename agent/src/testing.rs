@@ -264,6 +264,7 @@ pub(crate) fn a_voter(n: u8, listed: &[u8]) -> OwnMember {
         ready: true,
         members: Ok(listed.iter().copied().map(a_member).collect()),
         connected: vec![],
+        is_full: false,
     }
 }
 

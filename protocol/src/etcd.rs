@@ -133,7 +133,11 @@ pub struct OwnMember {
     /// `None`: no leader.
     #[serde(with = "crate::text")]
     pub leader: Option<u64>,
+    /// It takes part in a quorum. Up to release 0.4.0, this is also false if etcd is full.
     pub healthy: bool,
+    /// etcd has the alarm NOSPACE: it votes and reads, but refuses writes.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_full: bool,
     /// `/readyz` answered "ok".
     pub ready: bool,
     /// The linearizable list from `/db/info`; `Err` has etcd's own message.
@@ -141,6 +145,13 @@ pub struct OwnMember {
     /// Peers that `etcd_network_active_peers` showed as connected twice, at least 5 s apart.
     #[serde(with = "crate::text")]
     pub connected: Vec<u64>,
+}
+
+impl OwnMember {
+    /// Whether its API server works. That stays ready when it can no longer write.
+    pub fn serves(&self) -> bool {
+        self.ready && !self.is_full
+    }
 }
 
 /// Another listed member, as this server sees it from outside.
@@ -173,6 +184,12 @@ pub struct NodeSeen {
     /// `None`: read by an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cordoned: Option<bool>,
+    /// The conditions for which Kubernetes keeps pods away, such as `DiskPressure`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pressures: Vec<String>,
+    /// The message of its condition Ready, unless that is true.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_ready_reason: Option<String>,
 }
 
 impl NodeSeen {
@@ -187,6 +204,8 @@ impl NodeSeen {
             kubelet_version: String::new(),
             runtime_handlers,
             cordoned: None,
+            not_ready_reason: None,
+            pressures: Vec::new(),
         }
     }
 }

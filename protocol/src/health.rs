@@ -21,6 +21,9 @@ pub struct Health {
     /// `None`: the NIC could not be asked.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wake_on_lan: Option<WakeOnLan>,
+    /// Whether a watchdog would restart the machine after a hang. `None` up to release 0.4.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub watchdog: Option<bool>,
 }
 
 /// What the NIC says. The firmware must allow it, too.

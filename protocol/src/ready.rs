@@ -13,8 +13,10 @@ pub fn decide_state(conditions: &Conditions, was_ready: bool) -> State {
     use ConditionCode::{CertificatesExpire, DataDiskUnusable, GpuUnusable};
     let blocking = || conditions.iter().filter(|it| it.is_blocking()).map(Condition::known_code);
     // A node takes part in the cluster in spite of these.
-    let has_joined =
-        blocking().all(|code| matches!(code, CertificatesExpire | DataDiskUnusable | GpuUnusable));
+    let has_joined = blocking().all(|code| {
+        matches!(code, CertificatesExpire | DataDiskUnusable | GpuUnusable)
+            || ConditionCode::SICKNESSES.contains(&code)
+    });
     if blocking().next().is_none() {
         State::Ready
     } else if was_ready || has_joined {
@@ -67,7 +69,7 @@ pub fn check_readiness(manifest: &Manifest, evidence: &Evidence) -> Conditions {
         failed.extend(kata_missing(kata, evidence));
     }
     match &evidence.node {
-        None => failed.add(ConditionCode::NodeNotReady.because("no server has seen this node yet")),
+        None => failed.add(ConditionCode::NodeNotReady.because("no server shows its Node object")),
         Some(node) => {
             if !node.ready {
                 failed.add(ConditionCode::NodeNotReady.because("its Node object is not Ready"));

@@ -42,6 +42,14 @@ pub fn clash(address: Ipv4Addr, other: Mac) -> String {
     )
 }
 
+/// The same for a conflict on a running node.
+pub fn describe_rival(address: Ipv4Addr, other: Mac) -> Hinted {
+    Hinted::new(
+        format!("its address {address} is also used by {other}"),
+        "turn that host off or give it another address; exclude the nodes' addresses from your DHCP server's range",
+    )
+}
+
 /// The same for a machine that has not taken the address.
 pub fn left_to(address: Ipv4Addr, other: Mac) -> Hinted {
     Hinted::new(

@@ -35,6 +35,16 @@ pub(crate) fn all_addresses() -> Vec<OwnPort> {
     all.iter().filter_map(port).collect()
 }
 
+/// The MAC addresses of all interfaces. Linux answers ARP for its addresses on each of them.
+pub(crate) fn list_own_macs() -> Vec<Mac> {
+    getifaddrs()
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.address?.as_link_addr()?.addr())
+        .map(Mac)
+        .collect()
+}
+
 /// The kernel chooses it when a socket is connected. No packet is sent.
 fn source_towards(target: Ipv4Addr) -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;

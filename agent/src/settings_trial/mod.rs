@@ -9,6 +9,8 @@ pub mod heartbeat;
 pub mod lan;
 /// Tells a wrong setting from an outage, after it was reverted.
 mod outage;
+/// Decides whether a sickness counts against new settings.
+pub mod sickness;
 
 use heartbeat::KubeletHeartbeat;
 use lan::LanFault;
@@ -17,6 +19,7 @@ use muster_protocol::networkd::NetworkFiles;
 use muster_protocol::staged::{SettingsGroup, StagedSettings, TrialVerdict};
 use muster_protocol::wire::{Growing, Wire};
 use serde::{Deserialize, Serialize};
+use sickness::{Blame, Sickness};
 
 /// How long a node that worked before may take to work again.
 const RECOVERY_TIMEOUT_MS: u64 = 180_000;
@@ -65,6 +68,9 @@ pub struct SettingsTrial {
     /// Until this trial begins, the node runs with the unproven settings of an earlier one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows_unproven: bool,
+    /// The node was sick before these settings took effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_sick: bool,
 }
 
 fn is_zero(count: &u8) -> bool {
@@ -89,6 +95,7 @@ pub struct TrialFacts {
     pub boot: InstanceId,
     pub manifest: Number,
     pub is_working: bool,
+    pub sickness: Sickness,
     /// The provisioner answers.
     pub is_connected: bool,
     /// The provisioner has just permitted it.
@@ -186,6 +193,10 @@ impl SettingsTrials {
                     manifest: facts.manifest,
                     boot: facts.boot,
                     names: if unproven.is_empty() { edits } else { unproven }.join(", "),
+                    was_sick: replaced
+                        .as_ref()
+                        .filter(|_| follows_unproven)
+                        .map_or(facts.sickness != Sickness::None, |old| old.was_sick),
                     was_working: facts.is_working || replaced.is_some_and(|old| old.was_working),
                     was_connected: facts.is_connected,
                     failure: None,
@@ -245,12 +256,14 @@ impl SettingsTrials {
         kept_clock: &mut Option<TrialClock>,
         facts: &TrialFacts,
     ) -> bool {
-        // A trial may wait for days, and the node may recover meanwhile.
-        if facts.is_working
-            && self.is_pending(group, facts)
+        // A trial may wait for days, and the node may recover or fall sick meanwhile.
+        if self.is_pending(group, facts)
             && let Some(trial) = &mut self.trials[group as usize]
         {
-            trial.was_working = true;
+            trial.was_working |= facts.is_working;
+            if !trial.follows_unproven {
+                trial.was_sick = facts.sickness != Sickness::None;
+            }
         }
         let Some(trial) = self.trial(group).filter(|_| self.is_running(group, facts)) else {
             return self.follow_outage(group, kept_clock, facts);
@@ -261,12 +274,21 @@ impl SettingsTrials {
             return false;
         }
         let now_ms = facts.now_ms;
-        let clock = TrialClock::resume(kept_clock, trial, now_ms);
         let cut_off = self.find_cut_off(group, trial, facts);
         let is_cut_off = cut_off.is_some();
+        let blame = sickness::assign_blame(group, trial, facts);
+        if blame == Blame::Sickness && !is_cut_off {
+            *kept_clock = None;
+            // The owner has put the previous values back, which need no proof.
+            if self.wanted.changes(&self.proven, group, facts.role).is_empty() {
+                self.confirm(group);
+            }
+            return false;
+        }
+        let clock = TrialClock::resume(kept_clock, trial, now_ms);
         let timeout_ms =
             if matches!(cut_off, Some(CutOff::Lan(_))) { LAN_TIMEOUT_MS } else { RECOVERY_TIMEOUT_MS };
-        let is_down = !facts.is_working && group != SettingsGroup::Address;
+        let is_down = blame != Blame::Nothing;
         // A k3s that keeps crashing can look healthy in every round.
         clock.last_fault_ms = match is_cut_off || is_down {
             true => now_ms,
@@ -276,7 +298,9 @@ impl SettingsTrials {
         if elapsed_ms < LATE_START_MS && self.may_await_late_host(group, trial, facts) {
             clock.last_excuse_ms = now_ms;
         }
-        let is_no_worse = !is_cut_off && (!trial.was_working || group == SettingsGroup::Address);
+        let must_work =
+            (trial.was_working || facts.sickness != Sickness::None) && group != SettingsGroup::Address;
+        let is_no_worse = !is_cut_off && !must_work;
         let is_steady = match group {
             SettingsGroup::Host | SettingsGroup::K3s => {
                 facts.heartbeat.proves_steady(clock.last_fault_ms, now_ms)
@@ -369,6 +393,13 @@ impl SettingsTrials {
     pub fn proxy_on_trial(&self) -> Option<&String> {
         let proxy = &self.wanted.image_pulls.proxy;
         proxy.as_ref().filter(|_| self.is_open(SettingsGroup::K3s) && *proxy != self.proven.image_pulls.proxy)
+    }
+
+    /// Adds the node's condition to the text of a trial that has just failed.
+    pub(crate) fn explain_failure(&mut self, group: SettingsGroup, cause: &str) {
+        if let Some(SettingsTrial { failure: Some(failure), .. }) = &mut self.trials[group as usize] {
+            failure.extend([". The cause: ", cause]);
+        }
     }
 
     /// Whether the node worked when this group's trial began.

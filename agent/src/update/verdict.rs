@@ -42,6 +42,8 @@ pub struct Look {
     /// This is a server, its etcd does not answer, and the quorum does not rest on it.
     pub is_etcd_down: bool,
     pub provisioner_answers: bool,
+    /// `/var` or etcd is full, which the previous system would not change.
+    pub lacks_space: bool,
 }
 
 /// Since when the node has been ready, and k3s's restarts until then.
@@ -55,6 +57,8 @@ impl Steady {
         // reaches nobody helps nobody, and its new system may lack the driver of its NIC.
         // A server without etcd has no vote to lose, and its old system may bring the quorum back.
         let time_runs = match look.others {
+            // The operator can still roll back with a reboot.
+            _ if look.lacks_space && look.provisioner_answers => false,
             _ if look.is_etcd_down => true,
             Others::Work => true,
             Others::Struggle => false,
@@ -115,6 +119,7 @@ mod tests {
         others: Others::Work,
         is_etcd_down: false,
         provisioner_answers: true,
+        lacks_space: false,
     };
     const UNREADY: Look = Look { is_ready: false, ..READY };
 

@@ -74,6 +74,7 @@ fn the_trials_of_settings_are_read() {
         outage: None,
         outages: 0,
         follows_unproven: false,
+        was_sick: false,
     };
     let trials =
         SettingsTrials { proven, wanted, trials: [Some(trial.clone()), None, None], unfinished_starts: 1 };

@@ -77,12 +77,20 @@ codes! {
 
     // A node: causes.
     AddressConflict = "address-conflict", Warning;
+    SystemDiskUnusable = "system-disk-unusable", Blocking;
+    EtcdFull = "etcd-full", Blocking;
     DataDiskUnusable = "data-disk-unusable", Blocking;
     NeedsProvisioner = "needs-provisioner", Blocking;
     Address = "address", Warning;
     Clock = "clock", Warning;
     Download = "download", Warning;
     StartRefused = "start-refused", Blocking;
+    K3sCrashing = "k3s-crashing", Blocking;
+    EtcdFailing = "etcd-failing", Blocking;
+    RuntimeHung = "runtime-hung", Blocking;
+    NodeDeleted = "node-deleted", Blocking;
+    NodePressure = "node-pressure", Blocking;
+    KubeletUnhealthy = "kubelet-unhealthy", Blocking;
     StateFiles = "state-files", Warning;
     UpdateRefused = "update-refused", Warning;
     CommandRefused = "command-refused", Warning;

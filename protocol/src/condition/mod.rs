@@ -36,6 +36,18 @@ pub struct Condition {
 }
 
 impl ConditionCode {
+    /// What keeps a running node from running pods. No planned change causes these, and none counts against a server's vote.
+    pub const SICKNESSES: [Self; 8] = [
+        Self::SystemDiskUnusable,
+        Self::EtcdFull,
+        Self::K3sCrashing,
+        Self::EtcdFailing,
+        Self::RuntimeHung,
+        Self::NodeDeleted,
+        Self::NodePressure,
+        Self::KubeletUnhealthy,
+    ];
+
     /// A condition with this code. `text` is the message. If it has arrived as text, from an error or another program,
     /// it may end with "(hint: ...)".
     pub fn because(self, text: impl AsRef<str>) -> Condition {
@@ -63,6 +75,10 @@ impl Condition {
     /// The code, or `Other` for one of a newer release.
     pub fn known_code(&self) -> ConditionCode {
         self.code.as_str().parse().unwrap_or(ConditionCode::Other)
+    }
+
+    pub fn is_sickness(&self) -> bool {
+        ConditionCode::SICKNESSES.contains(&self.known_code())
     }
 
     pub fn is_blocking(&self) -> bool {

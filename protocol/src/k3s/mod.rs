@@ -2,6 +2,8 @@
 //!
 //! Names, `key+` and one-letter names as k3s reads them (k3s: pkg/configfilearg/parser.go, pkg/cli/cmds).
 
+/// Finds in its log why it has exited.
+pub mod crash_log;
 /// Labels that a kubelet may set on its own Node.
 pub mod labels;
 /// The networks of pods and Services.

@@ -91,6 +91,8 @@ pub(crate) fn node_seen() -> NodeSeen {
         kubelet_version: "v1.36.3+k3s1".into(),
         runtime_handlers: vec!["kata-qemu-runtime-rs".into()],
         cordoned: None,
+        not_ready_reason: None,
+        pressures: Vec::new(),
     }
 }
 
@@ -277,6 +279,7 @@ pub(crate) fn server_report() -> ServerReport {
             ready: true,
             members: Ok(members()),
             connected: vec![3],
+            is_full: false,
         }),
         outside: vec![OtherMember {
             address: [10, 77, 0, 12].into(),

@@ -83,7 +83,11 @@ impl IncidentTimers {
         }
         for subject in &begun {
             if let Some(Finding::Failed(cause) | Finding::Changing(cause)) = survey.findings.get(subject) {
-                lines.push(describe_failure(subject, cause));
+                // A sickness can also be the cause of a server's failure.
+                let line = describe_failure(subject, cause);
+                if !lines.contains(&line) {
+                    lines.push(line);
+                }
             }
         }
         lines.extend(ended.iter().map(|subject| describe_end(subject, survey)));

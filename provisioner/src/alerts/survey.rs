@@ -9,8 +9,9 @@ use muster_protocol::status::State;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What will stop a node that still runs, or endangers it. Each is an incident of its own.
-const POSTED_WARNINGS: [ConditionCode; 4] = [
+/// What will stop a node that still runs, or endangers it. Each is an incident of its own, as each sickness is.
+const POSTED_WARNINGS: [ConditionCode; 5] = [
+    ConditionCode::AddressConflict,
     ConditionCode::CertificatesExpire,
     ConditionCode::Cloned,
     ConditionCode::OsOutdated,
@@ -26,7 +27,7 @@ pub(super) enum Subject {
     OsUpdate,
     /// The new settings of this node.
     Settings(String),
-    /// One of [`POSTED_WARNINGS`]. The code is text, because a newer release may have saved it.
+    /// A sickness, or one of [`POSTED_WARNINGS`]. The code is text, because a newer release may have saved it.
     Warning {
         node: String,
         code: String,
@@ -99,7 +100,7 @@ pub(super) fn survey_cluster(
         let subject = if is_server { Subject::Server } else { Subject::Worker };
         findings.insert(subject(node.name.clone()), finding);
         findings.insert(Subject::Settings(node.name.clone()), settings);
-        for code in POSTED_WARNINGS {
+        for code in POSTED_WARNINGS.into_iter().chain(ConditionCode::SICKNESSES) {
             let finding = match node.conditions.find(code) {
                 Some(condition) if !node.is_silent() => Finding::Failed(condition.clone()),
                 // A planned change hides some conditions.

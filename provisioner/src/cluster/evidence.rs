@@ -67,7 +67,7 @@ impl LastReport {
 
     /// Whether it is a healthy voter, and its API server is ready.
     pub fn is_serving_voter(&self) -> bool {
-        self.report.own.as_ref().is_some_and(|own| own.healthy && own.ready && !own.learner)
+        self.report.own.as_ref().is_some_and(|own| own.healthy && own.serves() && !own.learner)
     }
 
     /// For a server. One probe without an answer is not enough: k3s must not be running either.
@@ -169,6 +169,9 @@ pub fn agreed(
         }
         if own.learner || own.member_id != member.id {
             return Err(Wait::NotTheListedVoter(name()));
+        }
+        if own.is_full {
+            return Err(Wait::EtcdFull);
         }
         if !own.healthy {
             return Err(Wait::EtcdUnhealthy(name()));

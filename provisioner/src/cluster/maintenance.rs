@@ -252,6 +252,7 @@ mod tests {
             ready,
             members: Ok(vec![]),
             connected: vec![],
+            is_full: false,
         };
         let report = ServerReport {
             unit: "active".into(),

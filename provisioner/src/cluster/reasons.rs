@@ -102,6 +102,7 @@ reasons! {
         StaleReport(node: NodeName) => "{node} has not reported for 5 s";
         EtcdSilent(node: NodeName) => "etcd on {node} is not responding";
         EtcdUnhealthy(node: NodeName) => "etcd on {node} is not healthy";
+        EtcdFull => "etcd is full" => "muster cluster defrag";
         KnowsNoCluster(node: NodeName) => "{node} has not reported its etcd cluster yet";
         KnowsNoLeader(node: NodeName) => "{node} sees no etcd leader";
         InOtherCluster(node: NodeName) => "{node} belongs to a different etcd cluster, so all changes are paused"

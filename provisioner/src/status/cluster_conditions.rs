@@ -2,7 +2,7 @@
 
 use super::machine_conditions::hint_for_silence;
 use crate::api::history::UnknownMachines;
-use crate::api::spelling::date;
+use crate::api::spelling::{counted, date};
 use crate::api::status::{ClusterPart, ClusterStatus, MachinePart, MachineState, StatusSource};
 use crate::boot::seen;
 use crate::cluster::reasons::Wait;
@@ -26,14 +26,31 @@ pub fn derive_cluster_conditions(status: &ClusterStatus) -> Conditions {
 }
 
 /// The cluster's state and conditions in a few words, for a heading.
-pub fn summarize_health(cluster: &ClusterPart) -> String {
+pub fn summarize_health(status: &ClusterStatus) -> String {
+    let cluster = &status.cluster;
     let has = |severity| cluster.conditions.iter().any(|condition| condition.severity == severity);
-    match cluster.state.as_str() {
-        "none" => "not created yet".into(),
-        _ if cluster.conditions.has(ConditionCode::ClusterStopped) => "stopped".into(),
+    let state: String = match cluster.state.as_str() {
+        "none" => return "not created yet".into(),
+        _ if cluster.conditions.has(ConditionCode::ClusterStopped) => return "stopped".into(),
         _ if has(Severity::Blocking) => "needs attention".into(),
         state if has(Severity::Warning) => format!("{state}, with warnings"),
         state => state.into(),
+    };
+    state + &count_unhealthy_nodes(status)
+}
+
+/// The end of a heading. It is empty if all nodes are ready, or on their way.
+fn count_unhealthy_nodes(status: &ClusterStatus) -> String {
+    let nodes = || status.machines.iter().filter(|machine| !machine.is_removed());
+    let is_unhealthy = |node: &&MachinePart| {
+        matches!(
+            node.shown_state(),
+            MachineState::Reported(State::Degraded | State::Failed) | MachineState::Silent
+        ) || node.conditions.iter().any(Condition::is_sickness)
+    };
+    match nodes().filter(is_unhealthy).count() {
+        0 => String::new(),
+        count => format!("; {count} of {} not ready", counted(nodes().count(), "node")),
     }
 }
 

@@ -25,8 +25,11 @@ pub fn merge_conditions(machine: &mut MachinePart, mut observed: Conditions) {
     let needs_operator = matches!(machine.state, MachineState::Reported(State::Waiting | State::Failed));
     // A planned change causes its symptoms, and those of a silent machine are outdated.
     if machine.is_silent() || (machine.activity.is_some() && !needs_operator) {
-        reported.retain(|it| it.severity == Severity::Warning || !machine.is_silent() && is_moved_disk(it));
-        reported.extend(find_crash_loop(machine));
+        let is_unplanned = |it: &Condition| it.is_sickness() || is_moved_disk(it);
+        reported.retain(|it| it.severity == Severity::Warning || !machine.is_silent() && is_unplanned(it));
+        if !reported.has(ConditionCode::K3sCrashing) {
+            reported.extend(find_crash_loop(machine));
+        }
     }
     observed.extend(reported);
     if machine.is_removed() {
@@ -44,7 +47,7 @@ fn is_moved_disk(condition: &Condition) -> bool {
     condition.hint.as_ref().is_some_and(|hint| hint.contains("muster node accept-disk"))
 }
 
-/// No planned change explains this, and the change would wait for ever.
+/// No planned change explains this, and the change would wait for ever. Agents up to release 0.4.0 do not report it.
 fn find_crash_loop(machine: &MachinePart) -> Option<Condition> {
     let k3s = machine.evidence.k3s.as_ref().filter(|_| matches!(machine.state, MachineState::Reported(_)))?;
     (k3s.restarts >= CRASH_LOOP_RESTARTS && k3s.unit == "activating").then(|| {

@@ -162,6 +162,7 @@ impl<'a> Agent<'a> {
             ready: true,
             members: Ok(vec![member]),
             connected: Vec::new(),
+            is_full: false,
         };
         let has_two = !self.told.iter().any(|action| matches!(action, Action::DeleteNode { .. }));
         let nodes = ["one"].into_iter().chain(has_two.then_some("two"));

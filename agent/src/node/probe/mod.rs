@@ -62,10 +62,20 @@ const CLASSES_MS: u64 = 30_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalAnswers {
     pub member: Option<OwnMember>,
+    /// Why etcd calls itself unhealthy.
+    pub complaint: Option<String>,
     /// `None` if the API server did not list them.
     pub nodes: Option<Vec<NodeSeen>>,
     /// `None` if the API server did not list them.
     pub runtime_classes: Option<Vec<String>>,
+}
+
+/// What the API says about one Node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum NodeAnswer {
+    Found(NodeSeen),
+    Missing,
+    Unknown,
 }
 
 /// Which lists to read from the API server in this round.
@@ -119,7 +129,8 @@ impl Prober {
         let began = Instant::now();
         self.peers.ask(now_ms);
         let (health, cacerts, members, status, api) = tokio::join!(
-            Ask::get(loopback(METRICS), "/health").plain(),
+            // A full etcd still votes.
+            Ask::get(loopback(METRICS), "/health?exclude=NOSPACE").plain(),
             Ask::get(loopback(API), "/cacerts").tls(&self.any_certificate),
             Ask::get(loopback(API), "/db/info").tls(&self.any_certificate),
             self.etcd("/v3/maintenance/status", "{}", false),
@@ -138,7 +149,10 @@ impl Prober {
         }
         let connected = self.peers.connected(began).await;
         let status = status.ok().and_then(|answer| parse::etcd_status(&answer.body));
-        let Some(status) = status else { return LocalAnswers { member: None, nodes, runtime_classes } };
+        let complaint = health.as_ref().ok().and_then(|answer| parse::health_complaint(&answer.body));
+        let Some(status) = status else {
+            return LocalAnswers { member: None, complaint, nodes, runtime_classes };
+        };
         let ca = ok(cacerts).map(|body| Digest::of(&body));
         let identity = ca.map(|ca| ClusterIdentity { ca, cluster_id: status.cluster_id });
         let members = members.map_err(Into::into).and_then(|list| parse::db_info(list.status, &list.body));
@@ -148,11 +162,12 @@ impl Prober {
             learner: status.learner,
             leader: status.leader,
             healthy: ok(health).is_some_and(|body| parse::healthy(&body)),
+            is_full: status.is_full,
             ready,
             members: members.map_err(|error| error.to_string().into()),
             connected,
         };
-        LocalAnswers { member: Some(member), nodes, runtime_classes }
+        LocalAnswers { member: Some(member), complaint, nodes, runtime_classes }
     }
 
     /// The state of other servers, seen from outside. Never send secrets here: a worker can get a certificate
@@ -192,14 +207,22 @@ impl Prober {
 
     /// Whether a worker's load balancer reaches a server, and the worker's Node object, read with the
     /// kubelet's certificate.
-    pub async fn worker(&self, node: &NodeName) -> (bool, Option<NodeSeen>) {
+    pub async fn worker(&self, node: &NodeName) -> (bool, NodeAnswer) {
         let answer = Ask::get(loopback(BALANCER), "/ping").tls(&self.any_certificate).await;
         if ok(answer).is_none_or(|body| body != b"pong") {
-            return (false, None);
+            return (false, NodeAnswer::Unknown);
         }
-        let Some(kubelet) = self.client(KUBELET) else { return (true, None) };
+        let Some(kubelet) = self.client(KUBELET) else { return (true, NodeAnswer::Unknown) };
         let answer = Ask::get(loopback(BALANCER), &format!("/api/v1/nodes/{node}")).tls(&kubelet).await;
-        (true, ok(answer).and_then(|body| parse::nodes(&body)).and_then(|mut nodes| nodes.pop()))
+        if matches!(answer, Ok(Response { status: 404, .. })) {
+            return (true, NodeAnswer::Missing);
+        }
+        (
+            true,
+            ok(answer)
+                .and_then(|body| parse::nodes(&body)?.pop())
+                .map_or(NodeAnswer::Unknown, NodeAnswer::Found),
+        )
     }
 
     /// Asks this server's API for this node's Node object.

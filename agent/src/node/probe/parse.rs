@@ -10,6 +10,10 @@ use serde::{Deserialize, Deserializer, de};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+/// Each of these gives a Node a taint. Other programs add conditions that keep no pod away.
+const PRESSURES: [&str; 4] = ["DiskPressure", "MemoryPressure", "PIDPressure", "NetworkUnavailable"];
+const MAX_MESSAGE_CHARS: usize = 200;
+
 /// The member list from `GET /db/info`, or etcd's error message.
 pub fn db_info(status: u16, body: &[u8]) -> anyhow::Result<Vec<EtcdMember>> {
     #[derive(Deserialize)]
@@ -65,6 +69,8 @@ pub struct EtcdStatus {
     /// `None` without a leader.
     pub leader: Option<u64>,
     pub learner: bool,
+    /// Any member has raised the alarm NOSPACE.
+    pub is_full: bool,
 }
 
 pub fn etcd_status(body: &[u8]) -> Option<EtcdStatus> {
@@ -74,6 +80,8 @@ pub fn etcd_status(body: &[u8]) -> Option<EtcdStatus> {
         leader: Option<Id>,
         #[serde(rename = "isLearner", default)]
         learner: bool,
+        #[serde(default)]
+        errors: Vec<String>,
     }
     #[derive(Deserialize)]
     struct Header {
@@ -86,6 +94,7 @@ pub fn etcd_status(body: &[u8]) -> Option<EtcdStatus> {
         member_id: answer.header.member_id.0,
         leader: answer.leader.map(|id| id.0).filter(|id| *id != 0),
         learner: answer.learner,
+        is_full: answer.errors.iter().any(|error| error.contains("NOSPACE")),
     })
 }
 
@@ -96,6 +105,16 @@ pub fn healthy(body: &[u8]) -> bool {
         health: String,
     }
     serde_json::from_slice::<Health>(body).is_ok_and(|answer| answer.health == "true")
+}
+
+/// The reason in a failed answer of that kind, such as `ALARM CORRUPT`.
+pub fn health_complaint(body: &[u8]) -> Option<String> {
+    let answer: serde_json::Value = serde_json::from_slice(body).ok()?;
+    answer["reason"].as_str().filter(|reason| !reason.is_empty()).map(shorten)
+}
+
+fn shorten(message: &str) -> String {
+    message.chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
 /// The members with at least one active connection, from etcd's metrics on port 2381.
@@ -190,6 +209,7 @@ struct NodeStatus {
 struct Condition {
     r#type: String,
     status: String,
+    message: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -212,11 +232,16 @@ impl Node {
             "" => format!("{}:{}", taint.key, taint.effect),
             value => format!("{}={value}:{}", taint.key, taint.effect),
         };
-        let ready = |condition: &Condition| condition.r#type == "Ready" && condition.status == "True";
+        let find = |kind: &str| self.status.conditions.iter().find(|it| it.r#type == kind);
+        let is_true = |kind: &str| find(kind).is_some_and(|it| it.status == "True");
         let named = |handler: Handler| Some(handler.name).filter(|name| !name.is_empty());
         Some(NodeSeen {
             name: self.metadata.name.parse().ok()?,
-            ready: self.status.conditions.iter().any(ready),
+            ready: is_true("Ready"),
+            pressures: PRESSURES.into_iter().filter(|kind| is_true(kind)).map(String::from).collect(),
+            not_ready_reason: find("Ready")
+                .filter(|it| it.status != "True")
+                .and_then(|it| it.message.as_deref().map(shorten)),
             taints: self.spec.taints.iter().filter(|t| !is_kubernetes_own(&t.key)).map(taint).collect(),
             labels: self.metadata.labels.into_iter().collect(),
             kubelet_version: self.status.node_info.kubelet_version,

@@ -5,6 +5,7 @@ use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::certificates;
 use crate::node::k3s::gate::local::LocalState;
 use crate::node::run::round::{Memory, Seen};
+use crate::node::run::sickness::Symptoms;
 use muster_protocol::capability::Capabilities;
 use muster_protocol::class::fits;
 use muster_protocol::condition::ConditionCode;
@@ -66,6 +67,20 @@ pub fn status(
     let expiry = seen.certificates_end.and_then(|end| certificates::problem(end, manifest, unix_s));
     conditions.extend(expiry.map(|why| ConditionCode::CertificatesExpire.hinted(why)));
     conditions.extend(seen.data_disks.conditions());
+    let symptoms = Symptoms {
+        name: &manifest.node,
+        was_ready: memory.was_ready,
+        disk: seen.system_disk,
+        unit: &seen.unit,
+        is_gate_closed: matches!(seen.gate, Some(Err(_))),
+        crash_cause: seen.crash_cause.as_deref(),
+        is_runtime_silent: seen.is_runtime_silent,
+        etcd: seen.own.as_ref(),
+        etcd_complaint: seen.etcd_complaint.as_deref(),
+        node: evidence.node.as_ref(),
+        is_node_missing: seen.is_node_missing,
+    };
+    conditions.extend(memory.sickness.diagnose(&symptoms, now_ms));
     let state = decide_state(&conditions, memory.was_ready);
     conditions.extend(memory.problems.to_conditions(state == State::Ready, local.saved.started));
     let address = manifest.network.address.map(|cidr| cidr.address);
@@ -80,6 +95,9 @@ pub fn status(
             Hinted { message: arp::clash(address, other), hint: None }
         };
         conditions.add(ConditionCode::AddressConflict.hinted(why));
+    }
+    if let Some((address, rival)) = seen.address.zip(seen.address_rival) {
+        conditions.add(ConditionCode::AddressConflict.hinted(arp::describe_rival(address, rival)));
     }
     let fit = fits(manifest.class, manifest.detected.unwrap_or(machine.boot.detected)).ok();
     Status {

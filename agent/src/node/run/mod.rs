@@ -25,6 +25,10 @@ pub mod round;
 mod sandbox;
 /// Shows the status on the screen and the serial ports.
 mod screen;
+/// Decides why a running node cannot run pods.
+mod sickness;
+/// Probes containerd, k3s's log and the address in the background.
+mod slow_probes;
 
 /// Verifies and saves what the provisioner sends.
 pub(crate) mod accept;

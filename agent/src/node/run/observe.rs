@@ -15,7 +15,7 @@ use crate::node::k3s::units::{self, unit};
 use crate::node::k3s::{certificates, hold, program};
 use crate::node::kata;
 use crate::node::kata::watch::FileWatch;
-use crate::node::probe::{Prober, others};
+use crate::node::probe::{NodeAnswer, Prober, others};
 use crate::node::report::health::HealthWatch;
 use crate::node::report::nvidia_smi::Gpus;
 use crate::node::report::usage::UsageWatch;
@@ -25,6 +25,7 @@ use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
 use crate::node::run::sandbox;
+use crate::node::run::slow_probes::SlowProbes;
 use crate::node::run::time_sync::steady::{ClockReading, SteadyClock};
 use crate::state::Root;
 use anyhow::Context;
@@ -35,6 +36,7 @@ use std::net::Ipv4Addr;
 /// The probes that fill in [`Seen`], with what they cache between rounds.
 pub(super) struct Observer {
     pub(super) prober: Prober,
+    slow_probes: SlowProbes,
     lease: LeaseWatch,
     kata_files: FileWatch,
     data_disks: DataDisks,
@@ -49,6 +51,7 @@ impl Observer {
     pub(super) fn new(node: &NodeState) -> anyhow::Result<Self> {
         Ok(Self {
             prober: Prober::new(node.root.clone()).context("setting up probes")?,
+            slow_probes: SlowProbes::default(),
             lease: LeaseWatch::default(),
             kata_files: FileWatch::default(),
             data_disks: DataDisks::default(),
@@ -87,6 +90,7 @@ impl Observer {
     /// Probes k3s, etcd and the gate. This can take seconds.
     pub(super) async fn observe_k3s(&mut self, node: &mut NodeState) {
         node.seen.observe(&node.root, &mut node.local, &mut self.prober, &mut node.memory).await;
+        self.slow_probes.follow(node, uptime_ms()).await;
     }
 
     /// Checks Kata's files, its settings and `/dev/shm`, and looks for kata-deploy.
@@ -154,11 +158,17 @@ impl Seen {
                     read => self.before = read.ok(),
                 }
                 self.observe_servers(&manifest.k3s, prober).await;
+                let answer = match self.nodes.iter().find(|node| node.name == manifest.node) {
+                    Some(node) => NodeAnswer::Found(node.clone()),
+                    None if self.has_listed_nodes => NodeAnswer::Missing,
+                    None => NodeAnswer::Unknown,
+                };
+                self.note_own_node(answer, uptime_ms());
             }
             Role::Worker => {
                 let (balancer, node) = prober.worker(&manifest.node).await;
                 self.balancer = Some(balancer);
-                self.node_elsewhere = node.or(self.node_elsewhere.take());
+                self.note_own_node(node, uptime_ms());
             }
         }
         // The manifest may name a k3s that is still being downloaded.
@@ -186,8 +196,11 @@ impl Seen {
         self.newest_snapshot = prober.newest_snapshot();
         if own.member.as_ref().is_none_or(|member| !member.ready) {
             self.nodes.clear();
+            self.has_listed_nodes = false;
             self.runtime_classes = None;
         }
+        self.etcd_complaint = own.complaint;
+        self.has_listed_nodes |= own.nodes.is_some();
         // A long list is not read in every round.
         self.nodes = own.nodes.unwrap_or(std::mem::take(&mut self.nodes));
         self.runtime_classes = own.runtime_classes.or(self.runtime_classes.take());

@@ -4,6 +4,7 @@ use crate::clock::uptime_ms;
 use crate::console;
 use crate::node::k3s::units;
 use crate::node::probe::Prober;
+use crate::node::report::system_disk::DiskFault;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::problems::Topic;
 use crate::node::run::slot;
@@ -164,6 +165,8 @@ async fn observe_trial(
             && node.seen.own.is_none()
             && node.seen.may_stop_for_change(&node.local).is_ok(),
         provisioner_answers,
+        lacks_space: matches!(node.seen.system_disk.fault, Some(DiskFault::NoSpace | DiskFault::NoInodes))
+            || node.seen.own.as_ref().is_some_and(|own| own.is_full),
     }
 }
 
@@ -249,6 +252,7 @@ mod tests {
             others: Others::Struggle,
             is_etcd_down: true,
             provisioner_answers: true,
+            lacks_space: false,
         };
         let (trial, status) = (systems.trial().unwrap(), node.build_status(&Meter::default()));
         let mut watch = OsUpdateWatch::default();
@@ -268,6 +272,7 @@ mod tests {
             others: Others::Silent,
             is_etcd_down: false,
             provisioner_answers: true,
+            lacks_space: false,
         };
         let (trial, on_trial) = (systems.trial().unwrap(), node.build_status(&Meter::default()));
         OsUpdateWatch::default().watch_trial(&mut node, systems, &trial, look, &on_trial).await;

@@ -9,6 +9,7 @@ use crate::node::k3s::gate::local::{LocalState, Refused};
 use crate::node::k3s::gate::record::{DatastoreFiles, GateState};
 use crate::node::k3s::gate::restore::is_old;
 use crate::node::k3s::units::UnitState;
+use crate::node::probe::NodeAnswer;
 use crate::node::report::stages::BootStages;
 use crate::node::report::system_disk::SystemDiskSeen;
 use crate::node::report::usage::Usage;
@@ -18,12 +19,13 @@ use crate::node::run::member::{self, MemberFacts};
 use crate::node::run::prepare::{PrepareError, Prepared};
 use crate::node::run::problems::{Problems, Topic};
 use crate::node::run::retries::Retries;
+use crate::node::run::sickness::SicknessWatch;
 use muster_protocol::etcd::{
     DataFacts, GateRecord, NodeSeen, OtherMember, OwnMember, RunningDrain, SnapshotTaken,
 };
 use muster_protocol::gpu::GpuSeen;
 use muster_protocol::health::Health;
-use muster_protocol::ids::Role;
+use muster_protocol::ids::{Mac, Role};
 use muster_protocol::quorum::QuorumWatch;
 use muster_protocol::quorum::stop::{
     Clearance, K3sProcess, QuorumView, StopPurpose, StopRefusal, VoteWatch, may_stop,
@@ -35,6 +37,8 @@ use std::time::Duration;
 
 /// k3s's first start waits at most this long for a clock that was checked.
 const CLOCK_MS: u64 = 15_000;
+/// How long a Node object that cannot be read again still counts.
+const NODE_LIFETIME_MS: u64 = 45_000;
 /// Even if restarts renew no certificates, there is only one a day.
 const DAY_MS: u64 = 86_400_000;
 /// Certificates with less time left are renewed even if nobody confirms the clock. The status warns ten days later.
@@ -127,13 +131,44 @@ pub struct Seen {
     pub balancer: Option<bool>,
     /// The Nodes in Kubernetes.
     pub nodes: Vec<NodeSeen>,
+    /// Tells an empty list from an unknown one.
+    pub(super) has_listed_nodes: bool,
     /// The RuntimeClasses in Kubernetes, if known.
     pub(super) runtime_classes: Option<Vec<String>>,
     /// This node's Node object, read through the load balancer or received from the provisioner.
     pub node_elsewhere: Option<NodeSeen>,
+    /// The uptime at which that was last read.
+    pub(super) node_read_ms: u64,
+    /// The API works, and has no Node of this name.
+    pub(super) is_node_missing: bool,
+    /// Why etcd calls itself unhealthy.
+    pub(super) etcd_complaint: Option<String>,
+    /// Why k3s has exited lately, without text from its log.
+    pub(super) crash_cause: Option<String>,
+    pub(super) is_runtime_silent: bool,
+    /// Another host that uses this node's address.
+    pub(super) address_rival: Option<Mac>,
 }
 
 impl Seen {
+    /// Call this in every round, with what the node itself has read from the API.
+    pub fn note_own_node(&mut self, answer: NodeAnswer, now_ms: u64) {
+        self.is_node_missing = answer == NodeAnswer::Missing;
+        match answer {
+            NodeAnswer::Found(node) => self.note_relayed_node(Some(node), now_ms),
+            NodeAnswer::Unknown if now_ms.saturating_sub(self.node_read_ms) < NODE_LIFETIME_MS => {}
+            NodeAnswer::Unknown | NodeAnswer::Missing => self.node_elsewhere = None,
+        }
+    }
+
+    /// The provisioner's copy can be older than a deletion that this node has seen.
+    pub fn note_relayed_node(&mut self, node: Option<NodeSeen>, now_ms: u64) {
+        if node.is_some() && !self.is_node_missing {
+            self.node_elsewhere = node;
+            self.node_read_ms = now_ms;
+        }
+    }
+
     /// Call this after the probes of each round.
     pub fn follow_vote(&mut self, now_ms: u64) {
         let k3s = match self.unit.active.as_str() {
@@ -171,6 +206,7 @@ pub struct Memory {
     pub(super) started_ms: u64,
     pub(super) timeline: BootStages,
     pub(super) problems: Problems,
+    pub(super) sickness: SicknessWatch,
     /// The answer of `k3s --version`.
     pub k3s_version: Option<String>,
     /// The files of the current manifest are installed.

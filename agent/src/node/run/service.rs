@@ -262,6 +262,8 @@ impl Service {
         let mut status = self.node.build_status(&self.installer.meter);
         let mut settings = self.settings.seen.clone();
         if !self.commands.is_leaving() {
+            self.settings_watch.runner.sickness =
+                status.conditions().into_iter().find(Condition::is_sickness);
             let is_working = is_working(&status.evidence);
             let is_connected = self.uplink.is_answering();
             self.settings_watch
@@ -334,7 +336,7 @@ impl Service {
         }
         node.memory.note_reply(&request, &reply);
         node.memory.pause = Some(Duration::from_millis(reply.next_ms.into()));
-        node.seen.node_elsewhere = reply.node.clone().or(node.seen.node_elsewhere.take());
+        node.seen.note_relayed_node(reply.node.clone(), uptime_ms());
         self.commands.acknowledge(&request.results, &reply.commands, &node.local.trust);
         self.backup.is_current = reply.backup_is_current.or(self.backup.is_current);
         let artifacts = self.uplink.artifacts();

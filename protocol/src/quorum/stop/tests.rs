@@ -21,6 +21,7 @@ fn view(voters: u8, up: u8) -> QuorumView {
         ready: has_quorum,
         members: list(1),
         connected: (2..=up.into()).collect(),
+        is_full: false,
     };
     let other = |n| OtherMember { address: address(n), peer_port: n <= up, ca: None, members: list(n) };
     QuorumView {

@@ -8,6 +8,7 @@ pub(crate) mod archs;
 pub(crate) mod artifacts;
 pub(crate) mod backup_file;
 pub(crate) mod cluster_keys;
+pub(crate) mod crash_errors;
 pub(crate) mod declare;
 pub(crate) mod discovery_window;
 pub(crate) mod downloads;

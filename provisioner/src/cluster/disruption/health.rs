@@ -64,9 +64,9 @@ fn failing_ms(view: &ClusterView<'_>, server: &NodeName) -> u64 {
     view.now_ms.saturating_sub(latest.or(view.timers.worked_at.get(server).copied()).unwrap_or(0))
 }
 
-/// Whether its API server is ready.
+/// Whether its API server works.
 pub(super) fn serves(view: &ClusterView<'_>, server: &DeclaredServer) -> bool {
-    view.fresh(&server.name).and_then(|latest| latest.report.own.as_ref()).is_some_and(|own| own.ready)
+    view.fresh(&server.name).and_then(|latest| latest.report.own.as_ref()).is_some_and(|own| own.serves())
 }
 
 /// The server reports that its etcd does not answer, no other server reaches that etcd, and a second source agrees.

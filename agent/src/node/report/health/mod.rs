@@ -10,6 +10,7 @@ pub mod restarts;
 mod wake;
 
 use crate::clock::unix_ms;
+use crate::detect::text;
 use crate::state::{BootRecord, Root};
 use crate::tasks::Task;
 use disks::DiskWatch;
@@ -53,6 +54,28 @@ impl HealthWatch {
             unread_disks,
             unclean_restarts: self.boots.as_ref().map(|boots| boots.unclean_this_week(now_unix)),
             wake_on_lan: *self.wake_on_lan.lock().unwrap_or_else(PoisonError::into_inner),
+            watchdog: Some(has_active_watchdog(root)),
+        }
+    }
+}
+
+/// Firmware can disable the chip, and an adopted machine's systemd usually leaves it off.
+fn has_active_watchdog(root: &Root) -> bool {
+    let devices = text::entries(&root.path("/sys/class/watchdog"), usize::MAX);
+    devices.iter().any(|(_, device)| text::attribute(device.join("state")).as_deref() == Some("active"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_watchdog_counts_only_while_it_is_armed() {
+        let root = crate::testing::scratch();
+        assert!(!has_active_watchdog(&root));
+        for (state, is_active) in [("inactive\n", false), ("active\n", true)] {
+            root.publish("/sys/class/watchdog/watchdog0/state", state.as_bytes()).unwrap();
+            assert_eq!(has_active_watchdog(&root), is_active);
         }
     }
 }

@@ -221,6 +221,8 @@ mod tests {
             kubelet_version: String::new(),
             runtime_handlers: vec![],
             cordoned: None,
+            not_ready_reason: None,
+            pressures: Vec::new(),
         }
     }
 

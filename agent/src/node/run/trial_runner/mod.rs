@@ -9,6 +9,7 @@ mod upgrade;
 use crate::node::k3s::gate::local::LocalState;
 use crate::settings_trial::heartbeat::KubeletHeartbeat;
 use crate::settings_trial::lan::LanFault;
+use crate::settings_trial::sickness::Sickness;
 use crate::settings_trial::{LanContact, SURVIVAL_MS, SettingsTrials, TrialClock, TrialFacts};
 use host::TrialHost;
 use muster_protocol::condition::{Condition, ConditionCode};
@@ -56,6 +57,8 @@ pub struct TrialRunner {
     reboot_at_ms: Option<u64>,
     started_ms: u64,
     pub network: NetworkProbes,
+    /// The first one in the last status.
+    pub sickness: Option<Condition>,
     /// The time of the last report, if its reply has permitted a restart of k3s.
     pub permitted_at_ms: Option<u64>,
 }
@@ -94,6 +97,7 @@ impl TrialRunner {
             reboot_at_ms: None,
             started_ms,
             network: NetworkProbes::default(),
+            sickness: None,
             permitted_at_ms: None,
         }
     }
@@ -172,6 +176,9 @@ impl TrialRunner {
             {
                 *clock = None;
             } else if self.trials.evaluate(group, clock, &facts) {
+                if let Some(cause) = self.sickness.as_ref().filter(|_| group != SettingsGroup::Address) {
+                    self.trials.explain_failure(group, &cause.message);
+                }
                 match group {
                     // A module stays loaded, and some sysctls and link settings cannot be changed back.
                     SettingsGroup::Host if self.trials.was_working(group) || self.network.is_isolated => {
@@ -270,8 +277,14 @@ impl TrialRunner {
     }
 
     fn describe(&self, node: &impl TrialHost, seen: &mut SettingsSeen) {
-        for trial in self.trials.trials.iter().flatten() {
+        for (trial, group) in self.trials.trials.iter().zip(SettingsGroup::ALL) {
+            let Some(trial) = trial else { continue };
+            let is_unsaved = self.saved.as_ref().is_some_and(|saved| saved.is_open(group));
             seen.failures.extend(trial.failure.as_ref().map(|failure| match trial.awaits_retry() {
+                _ if is_unsaved => format!(
+                    "a change of {} has failed, and stays in effect until /var is writable",
+                    trial.names
+                ),
                 true => format!(
                     "an outage interrupted a change of {}; it retries when the cluster is healthy",
                     trial.names
@@ -307,6 +320,7 @@ impl TrialRunner {
             boot: node.boot().boot,
             manifest: manifest.number,
             is_working,
+            sickness: Sickness::of(self.sickness.as_ref()),
             is_connected,
             may_restart_k3s: self
                 .permitted_at_ms

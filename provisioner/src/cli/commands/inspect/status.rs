@@ -6,6 +6,7 @@ mod report;
 use crate::api::status::ClusterStatus;
 use crate::cli::clients::new_runtime;
 use crate::cli::clock::{now_unix_ms, pause};
+use crate::cli::operations::crash_errors::describe_crashes;
 use crate::cli::operations::read_status::{
     Timeouts, add_unapplied_edits, default_timeouts, from_provisioner, or_from_lan,
 };
@@ -55,10 +56,10 @@ pub(crate) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
         Ok(status)
     };
     if args.wait {
-        return wait_until_healthy(args, || ask(default_timeouts(common)?));
+        return wait_until_healthy(common, args, || ask(default_timeouts(common)?));
     }
     if !args.watch {
-        return print_status(args, &ask(default_timeouts(common)?)?);
+        return print_status(common, args, &ask(default_timeouts(common)?)?);
     }
     let runtime = new_runtime()?;
     let mut shown = String::new();
@@ -88,15 +89,19 @@ pub(crate) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
     }
 }
 
-fn print_status(args: &StatusArgs, status: &ClusterStatus) -> Result<(), Failure> {
+fn print_status(common: &Common, args: &StatusArgs, status: &ClusterStatus) -> Result<(), Failure> {
     match args.output {
         Output::Json => Ok(print::json(status)?),
-        Output::Table => Ok(print::out(&report::text(status, now_unix_ms(), args.verbose))?),
+        Output::Table => {
+            print::out(&report::text(status, now_unix_ms(), args.verbose))?;
+            Ok(print::out(&describe_crashes(common, &status.machines))?)
+        }
     }
 }
 
 /// Prints only the last status.
 fn wait_until_healthy(
+    common: &Common,
     args: &StatusArgs,
     mut ask: impl FnMut() -> Result<ClusterStatus, Failure>,
 ) -> Result<(), Failure> {
@@ -105,10 +110,10 @@ fn wait_until_healthy(
         let answer = ask();
         let is_late = began.elapsed().as_secs() >= args.timeout;
         match answer.map(|status| (list_health_problems(&status), status)) {
-            Ok((problems, status)) if problems.is_empty() => return print_status(args, &status),
+            Ok((problems, status)) if problems.is_empty() => return print_status(common, args, &status),
             Ok((problems, status)) if is_late => {
                 // A closed pipe would count as success.
-                let _printed = print_status(args, &status);
+                let _printed = print_status(common, args, &status);
                 return Err(Code::TimedOut.because(format!(
                     "the cluster is not healthy after {} s (--timeout):\n  {}\nhint: muster status --verbose shows every condition",
                     args.timeout,

@@ -155,7 +155,7 @@ fn status(client: &mut Client, output: Output) -> Result<(), Failure> {
 
 fn format_status(status: &ClusterStatus) -> String {
     let cluster = &status.cluster;
-    let state = summarize_health(cluster);
+    let state = summarize_health(status);
     let mut text = format!("cluster {} ({}): {state}\n", cluster.name, cluster.topology);
     let problems =
         cluster.conditions.iter().filter(|it| matches!(it.severity, Severity::Blocking | Severity::Warning));

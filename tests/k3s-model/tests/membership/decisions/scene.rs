@@ -192,6 +192,7 @@ pub(crate) fn own(n: u8) -> OwnMember {
         ready: true,
         members: Ok(Vec::new()),
         connected: Vec::new(),
+        is_full: false,
     }
 }
 

@@ -7,7 +7,7 @@ use crate::api::activity::Activity;
 use crate::api::status::{ClusterStatus, EtcdMemberPart, MachinePart, MachineState, StatusSource};
 use crate::cli::terminal::{print, wrap};
 use crate::status::cluster_conditions::{find_vip_holders, summarize_health};
-use muster_protocol::condition::{Condition, Severity};
+use muster_protocol::condition::{Condition, ConditionCode, Severity};
 use muster_protocol::status::State;
 
 const COLUMNS: [&str; 6] = ["NAME", "ROLE", "CLASS", "ARCH", "ADDRESS", "STATE"];
@@ -26,10 +26,7 @@ pub(super) fn text(status: &ClusterStatus, now_unix_ms: u64, verbose: bool) -> S
     }
     text.push_str(&table(&status.machines));
     let mut notes = grouped(&status.machines, |machine| reasons(machine, verbose));
-    let warnings = grouped(&status.machines, |machine| {
-        let warnings = machine.conditions.iter().filter(|it| it.severity == Severity::Warning);
-        warnings.map(|warning| format_condition(warning, verbose)).collect()
-    });
+    let warnings = grouped(&status.machines, |machine| list_warnings(machine, verbose));
     notes.extend(warnings.iter().map(|line| format!("warning for {line}")));
     // What a removed machine reported last is outdated.
     status.machines.retain(|machine| !machine.is_removed());
@@ -50,7 +47,7 @@ fn format_heading(status: &ClusterStatus) -> String {
     if status.source == StatusSource::Lan {
         return format!("cluster {}, asked on the LAN, without the provisioner", cluster.name);
     }
-    let state = summarize_health(cluster);
+    let state = summarize_health(status);
     let lock = cluster.lock.as_ref().map(|holder| format!(", a change is in progress on {holder}"));
     format!("cluster {} ({}): {state}{}", cluster.name, cluster.topology, lock.unwrap_or_default())
 }
@@ -113,6 +110,20 @@ fn grouped(machines: &[MachinePart], texts: impl Fn(&MachinePart) -> Vec<String>
         }
     }
     groups.iter().map(|(text, names)| format!("{}: {text}", names.join(", "))).collect()
+}
+
+/// The node and the provisioner both report a failed setting. Such warnings with one hint become one.
+fn list_warnings(machine: &MachinePart, verbose: bool) -> Vec<String> {
+    let mut warnings: Vec<Condition> = Vec::new();
+    for warning in machine.conditions.iter().filter(|it| it.severity == Severity::Warning) {
+        match warnings.last_mut().filter(|last| last.code == warning.code && last.hint == warning.hint) {
+            Some(last) if last.code == ConditionCode::SettingsFailed => {
+                last.message.extend(["; ", &warning.message])
+            }
+            Some(_) | None => warnings.push(warning.clone()),
+        }
+    }
+    warnings.iter().map(|warning| format_condition(warning, verbose)).collect()
 }
 
 /// What a machine is doing, and why it is not ready.

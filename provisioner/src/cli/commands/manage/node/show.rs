@@ -8,6 +8,7 @@ use crate::api::routes;
 use crate::api::status::MachinePart;
 use crate::api::usage::UsagePart;
 use crate::cli::clients::provisioner::Client;
+use crate::cli::operations::crash_errors::describe_crashes;
 use crate::cli::operations::read_status;
 use crate::cli::options::{Common, Output};
 use crate::cli::terminal::exit::Failure;
@@ -43,7 +44,8 @@ pub(super) fn run(common: &Common, args: &ShowArgs) -> Result<(), Failure> {
         return Ok(print::json(&machine)?);
     }
     let plan = plans.iter().find(|plan| plan.name == args.name.as_str());
-    Ok(print::out(&details(&machine, plan, args.verbose))?)
+    print::out(&details(&machine, plan, args.verbose))?;
+    Ok(print::out(&describe_crashes(common, &[machine]))?)
 }
 
 pub(super) fn state(machine: &MachinePart) -> String {
@@ -73,6 +75,9 @@ fn details(machine: &MachinePart, plan: Option<&PlanPart>, verbose: bool) -> Str
     }
     usage_rows(&machine.usage).iter().for_each(|[name, value]| add(name, value));
     machine.gpu.iter().for_each(|gpu| add("gpu", gpu));
+    if let Some(is_active) = machine.evidence.health.watchdog {
+        add("watchdog", if is_active { "active" } else { "none is active, so a hung kernel stays hung" });
+    }
     if let Some(order) = &machine.order {
         add("order", &format!("{} {} ({})", order.number, order.state, order.disk));
     }

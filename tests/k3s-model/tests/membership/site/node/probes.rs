@@ -7,7 +7,7 @@ use k3s_model::config::url_host;
 use k3s_model::world::{Server, World};
 use muster_agent::node::k3s::certificates;
 use muster_agent::node::k3s::gate::record::DatastoreFiles;
-use muster_agent::node::probe::others;
+use muster_agent::node::probe::{NodeAnswer, others};
 use muster_agent::settings_trial::LanContact;
 use muster_protocol::etcd::{
     ClusterIdentity, DataFacts, EtcdMember, NodeSeen, OtherMember, OwnMember, SnapshotTaken,
@@ -51,7 +51,8 @@ impl Site {
             let api = self.find_api(id).filter(|_| node.run.unit.runs() && !fails);
             seen.balancer = Some(api.is_some());
             let own = api.and_then(|api| self.list_objects(api).find(|object| object.name == manifest.node));
-            seen.node_elsewhere = own.or(seen.node_elsewhere.take());
+            let absent = if api.is_some() { NodeAnswer::Missing } else { NodeAnswer::Unknown };
+            seen.note_own_node(own.map_or(absent, NodeAnswer::Found), node.run.uptime_ms);
         }
         seen.has_k3s = node.downloaded.is_some();
         seen.has_grant = node.run.grant.is_some();
@@ -134,6 +135,7 @@ fn probe_own(world: &World, server: Server) -> Option<OwnMember> {
         ready: world.is_ready(server),
         members: list_members(world, server).map_err(Into::into),
         connected: connected.map(|(id, _)| id.0).collect(),
+        is_full: false,
     })
 }
 

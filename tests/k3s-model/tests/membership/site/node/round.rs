@@ -145,6 +145,7 @@ impl Site {
             },
             is_etcd_down: role == Role::Server && run.seen.own.is_none() && may_stop,
             provisioner_answers: run.uplink.is_answering,
+            lacks_space: false,
         };
         if systems.judge(look, run.uptime_ms) && may_stop {
             (systems.has_rolled_back, run.reboots) = (true, Some("a rollback"));
@@ -159,6 +160,7 @@ impl Node {
         if is_working && runner.trials.verdict() == TrialVerdict::Trying {
             runner.heartbeat.note_lease(&(uptime_ms / 10_000).to_le_bytes(), uptime_ms);
         }
+        runner.sickness = status.conditions().into_iter().find(|it| it.is_sickness());
         let is_connected = self.run.uplink.is_answering;
         let evaluated = pin!(runner.evaluate(self, is_working, is_connected, uptime_ms, &mut seen))
             .poll(&mut Context::from_waker(Waker::noop()));

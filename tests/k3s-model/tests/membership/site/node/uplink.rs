@@ -139,7 +139,7 @@ impl Site {
         }
         *has_token |= self.world.count_clusters() > 0;
         run.memory.note_reply(&request, &reply);
-        run.seen.node_elsewhere = reply.node.clone().or(run.seen.node_elsewhere.take());
+        run.seen.note_relayed_node(reply.node.clone(), run.uptime_ms);
         if !request.results.is_empty() {
             run.log.forget_reported(&request.results, &fences(&reply.commands, &TRUST));
         }
