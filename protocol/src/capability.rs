@@ -56,6 +56,8 @@ capabilities! {
     Readers = "readers",
     /// Calls `cuInit` for `muster verify`.
     CudaCheck = "cuda-check",
+    /// Shrinks etcd's database for `muster cluster defrag`.
+    Defragment = "defragment",
 }
 
 /// The capabilities of one agent. Reading drops those that only a newer release knows.

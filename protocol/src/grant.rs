@@ -124,6 +124,8 @@ pub enum Action {
         name: Option<String>,
         peer: Option<Ipv4Addr>,
     },
+    /// Compact etcd, defragment this member and clear its alarm NOSPACE. The member answers no request meanwhile.
+    Defragment,
     /// Stop k3s on this machine. The k3s gate then refuses every start until `StartK3s`, also after a restart.
     StopK3s,
     StartK3s,

@@ -24,6 +24,8 @@ pub enum NodeAction {
     EndVolumeUsers {
         local: bool,
     },
+    /// For `muster cluster defrag`.
+    Defragment,
     /// End a drain, replacement, removal or upgrade.
     Cancel,
 }

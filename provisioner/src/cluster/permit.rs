@@ -22,6 +22,7 @@ words!(
         Settings = "settings",
         Shutdown = "shutdown",
         Teardown = "teardown",
+        Defragmentation = "defragmentation",
     }
 );
 
@@ -67,6 +68,7 @@ impl Disruption {
             Self::OsUpdate => (Restarts, Rollout, true, "updating its OS"),
             Self::OsRollback => (Restarts, OneNode, true, "rolling back its OS"),
             Self::Reboot => (Restarts, OneNode, false, "restarting"),
+            Self::Defragmentation => (Restarts, OneNode, false, "defragmenting etcd"),
             Self::PowerCut => (Restarts, OneNode, false, "being switched off"),
             Self::Settings => (Restarts, RolloutOrRepair, false, "trying new settings"),
             Self::Shutdown => (StopsCluster, OneNode, false, "shutting down"),
@@ -95,6 +97,7 @@ impl Disruption {
         match action {
             Action::Reboot { reinstall: false } => Some(Self::Reboot),
             Action::ShutDown | Action::EndVolumeUsers { .. } => Some(Self::Shutdown),
+            Action::Defragment => Some(Self::Defragmentation),
             Action::SwitchVersions { .. } => Some(Self::Upgrade),
             Action::SwitchSystem { .. } => Some(work.map_or(Self::OsUpdate, Self::of)),
             Action::StopK3s | Action::Reboot { reinstall: true } => {

@@ -1,7 +1,7 @@
 //! What is saved about the cluster and its changes. It is saved before any grant or command is given.
 
 use super::evidence::LastReport;
-use super::permit::{OrderedStop, Pauses};
+use super::permit::{Disruption, OrderedStop, Pauses};
 use super::phases::{NewSystem, UpgradePhase, Work};
 use crate::api::recovery::RestoreOrder;
 use muster_protocol::agent_error::AgentError;
@@ -118,11 +118,15 @@ pub struct LabelsAndTaints {
 
 impl Wire for Record {
     type Form = Growing;
-    const LEVEL: u8 = 6;
+    const LEVEL: u8 = 7;
     /// A muster that cannot replace or upgrade a node must not touch a cluster where that has begun. One that knows nothing of
     /// recoveries would start k3s with the old data, and one that knows nothing of restores would make an empty cluster.
     fn level(&self) -> u8 {
         let is_new = |change: &Change| !matches!(change.work, Work::Init { .. } | Work::Join { .. });
+        // An older muster could not read the reason.
+        if self.stops.values().any(|stop| stop.reason == Disruption::Defragmentation) {
+            return 7;
+        }
         // An older muster would resume the rollout.
         if !self.pauses.rollouts.is_empty() {
             return 6;

@@ -73,6 +73,7 @@ impl Core {
                 }
                 Request::Rollback(&back)
             }
+            NodeAction::Defragment => Request::Defragment(name),
             NodeAction::CutPower => Request::CutPower(name),
             NodeAction::ShutDown => Request::ShutDown { node: name, force, step: &Action::ShutDown },
             NodeAction::EndVolumeUsers { local } => {
@@ -189,6 +190,7 @@ impl Core {
                 let restarts = format!("restarting into the previous OS image, {previous}; volumes are kept");
                 vec!["stopping the OS update on the remaining nodes".into(), "evicting pods".into(), restarts]
             }
+            NodeAction::Defragment => vec!["defragmenting etcd".into()],
             NodeAction::CutPower => vec!["cutting the power without a shutdown".into()],
             NodeAction::ShutDown => vec!["stopping pods and powering off".into()],
             NodeAction::Cancel | NodeAction::EndVolumeUsers { .. } => Vec::new(),

@@ -21,7 +21,7 @@ use peers::Peers;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -133,7 +133,7 @@ impl Prober {
             Ask::get(loopback(METRICS), "/health?exclude=NOSPACE").plain(),
             Ask::get(loopback(API), "/cacerts").tls(&self.any_certificate),
             Ask::get(loopback(API), "/db/info").tls(&self.any_certificate),
-            self.etcd("/v3/maintenance/status", "{}", false),
+            self.etcd("/v3/maintenance/status", "{}"),
             self.api(due),
         );
         let Api { ready, nodes, runtime_classes, kata_deploy } = api;
@@ -255,7 +255,7 @@ impl Prober {
     /// Succeeds if this server is a voter of etcd, and its API server is ready.
     pub async fn is_ready_voter(&self) -> anyhow::Result<()> {
         let lists = Due { nodes: false, classes: false };
-        let (status, api) = tokio::join!(self.etcd("/v3/maintenance/status", "{}", false), self.api(lists));
+        let (status, api) = tokio::join!(self.etcd("/v3/maintenance/status", "{}"), self.api(lists));
         let status = status.ok().and_then(|answer| parse::etcd_status(&answer.body));
         let status = status.context("etcd is not responding")?;
         ensure!(!status.learner, "this etcd member is a learner");
@@ -265,20 +265,26 @@ impl Prober {
 
     /// Sends a request that may change something to etcd. A refusal is an error.
     pub async fn gateway(&self, path: &str, json: &str) -> anyhow::Result<Response> {
-        let answer = self.etcd(path, json, true).await.map_err(|error| anyhow::anyhow!("etcd: {error}"))?;
+        self.gateway_within(client::LIMIT, path, json).await
+    }
+
+    pub async fn gateway_within(&self, limit: Duration, path: &str, json: &str) -> anyhow::Result<Response> {
+        let client = self.client(ETCD).ok_or(TlsSetupError::Pem).context("etcd")?;
+        let ask = Ask { json: Some(json), changes: true, limit, ..Ask::get(loopback(GATEWAY), path) };
+        let answer = ask.tls(&client).await.map_err(|error| anyhow::anyhow!("etcd: {error}"))?;
         ensure!(answer.status == 200, "etcd: {}", parse::refusal(answer.status, &answer.body));
         Ok(answer)
     }
 
     /// The members that are connected to ours at this moment. Empty unless ours is the leader.
     pub async fn list_connected_followers(&self) -> anyhow::Result<Vec<EtcdMember>> {
-        let status = self.etcd("/v3/maintenance/status", "{}", false).await?;
+        let status = self.etcd("/v3/maintenance/status", "{}").await?;
         if parse::etcd_status(&status.body).is_none_or(|status| status.leader != Some(status.member_id)) {
             return Ok(Vec::new());
         }
         let metrics = Ask::get(loopback(METRICS), "/metrics").plain().await?;
         let connected = parse::active_peers(&String::from_utf8_lossy(&metrics.body));
-        let list = self.etcd("/v3/cluster/member/list", "{}", false).await?;
+        let list = self.etcd("/v3/cluster/member/list", "{}").await?;
         let mut members = parse::db_info(list.status, &list.body)?;
         members.retain(|member| connected.contains(&member.id));
         Ok(members)
@@ -290,10 +296,10 @@ impl Prober {
         self.gateway("/v3/maintenance/transfer-leadership", &request).await.map(drop)
     }
 
-    /// Sends a request to etcd's JSON gateway, with etcd's client certificate.
-    async fn etcd(&self, path: &str, json: &str, changes: bool) -> anyhow::Result<Response> {
+    /// Reads from etcd's JSON gateway, with etcd's client certificate.
+    async fn etcd(&self, path: &str, json: &str) -> anyhow::Result<Response> {
         let client = self.client(ETCD).ok_or(TlsSetupError::Pem)?;
-        Ok(Ask { json: Some(json), changes, ..Ask::get(loopback(GATEWAY), path) }.tls(&client).await?)
+        Ok(Ask { json: Some(json), ..Ask::get(loopback(GATEWAY), path) }.tls(&client).await?)
     }
 
     /// Reads `/readyz`, the Nodes and the RuntimeClasses with k3s's admin certificate. Running `kubectl`

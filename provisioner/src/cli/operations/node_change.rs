@@ -112,6 +112,7 @@ pub(crate) fn describe_pod_data(
         NodeAction::Drain | NodeAction::Rollback => gather()?.terms_of_drain(),
         NodeAction::Uncordon
         | NodeAction::Reboot
+        | NodeAction::Defragment
         | NodeAction::Cancel
         | NodeAction::CutPower
         | NodeAction::EndVolumeUsers { .. }

@@ -1,5 +1,6 @@
 //! For commands that wait: asks the provisioner again and again, and shows what has changed.
 
+use crate::api::node::{CommandPart, CommandState};
 use crate::api::routes;
 use crate::api::status::ClusterStatus;
 use crate::cli::clients::provisioner::{Client, REQUEST_TIMEOUT};
@@ -9,6 +10,8 @@ use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
 use crate::cli::terminal::prompt_time::time_at_prompts;
 use crate::status::machine_conditions::add_missing_conditions;
+use muster_protocol::hint::Hinted;
+use muster_protocol::ids::NodeName;
 use std::ops::ControlFlow;
 use std::time::Instant;
 
@@ -54,6 +57,33 @@ pub(crate) fn status_unless_away(client: &mut Client) -> Result<Option<ClusterSt
             status.machines.iter_mut().for_each(add_missing_conditions);
             Ok(Some(status))
         }
+    }
+}
+
+/// A provisioner that restarts keeps its commands.
+pub(crate) fn read_command(client: &mut Client, number: &str) -> Result<CommandPart, Failure> {
+    match client.get(routes::COMMAND.at(number)) {
+        Err(failure) if failure.is_transient() => {
+            Ok(CommandPart { state: CommandState::Pending, text: AWAY.into() })
+        }
+        answer => answer,
+    }
+}
+
+pub(crate) fn judge_command(
+    name: &NodeName,
+    what: &str,
+    part: CommandPart,
+) -> Result<ControlFlow<String, String>, Failure> {
+    let text = print::clean_lines(&part.text);
+    match part.state {
+        CommandState::Pending if text.is_empty() => Ok(ControlFlow::Continue(format!("{name}: waiting for the {what}"))),
+        CommandState::Pending => Ok(ControlFlow::Continue(format!("{name}: {text}"))),
+        CommandState::Unanswered => Err(Code::TimedOut.because(format!(
+            "the {what} of {name} was not answered in time\nhint: muster cluster status shows whether the servers are healthy"
+        ))),
+        CommandState::Done => Ok(ControlFlow::Break(text)),
+        CommandState::Failed => Err(Code::Failed.because(Hinted::of_line(&text).two_lines())),
     }
 }
 

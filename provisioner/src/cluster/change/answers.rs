@@ -15,7 +15,11 @@ pub fn answered(record: &mut Record, by: &NodeName, action: &Action, outcome: &R
         Action::ShutDown | Action::EndVolumeUsers { .. } => return,
         // These are about the server that holds the lock.
         Action::MoveLeader { .. } | Action::RemoveMember { .. } | Action::Snapshot { .. } => None,
-        Action::Apply { .. } | Action::Label { .. } | Action::StartK3s | Action::Unknown => return,
+        Action::Apply { .. }
+        | Action::Label { .. }
+        | Action::StartK3s
+        | Action::Defragment
+        | Action::Unknown => return,
     };
     let is_meant =
         |change: &&mut Change| node.is_none_or(|node| change.node == *node) && is_for(action, &change.work);
@@ -63,7 +67,11 @@ fn is_for(action: &Action, work: &Work) -> bool {
         }
         Action::ShutDown | Action::EndVolumeUsers { .. } => false,
         Action::Leave => matches!(work, Work::Remove { phase: RemovePhase::Uninstall, .. }),
-        Action::Apply { .. } | Action::Label { .. } | Action::StartK3s | Action::Unknown => false,
+        Action::Apply { .. }
+        | Action::Label { .. }
+        | Action::StartK3s
+        | Action::Defragment
+        | Action::Unknown => false,
     }
 }
 
@@ -95,6 +103,7 @@ pub fn is_about(action: &Action, to: &NodeName, name: &NodeName) -> bool {
         | Action::StartK3s
         | Action::ShutDown
         | Action::EndVolumeUsers { .. }
+        | Action::Defragment
         | Action::Unknown => false,
     }
 }

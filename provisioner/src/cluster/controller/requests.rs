@@ -3,7 +3,7 @@
 use super::{Controller, Moment, Unsaved, cordons};
 use crate::api::recovery::RestoreOrder;
 use crate::cluster::disruption::holders;
-use crate::cluster::evidence::ClusterView;
+use crate::cluster::evidence::{ClusterView, check_is_server};
 use crate::cluster::maintenance;
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{ReplacePhase, Work};
@@ -48,6 +48,7 @@ pub enum Request<'a> {
     },
     Uncordon(&'a NodeName),
     Reboot(&'a NodeName),
+    Defragment(&'a NodeName),
     /// The operator is about to cut this machine's power.
     CutPower(&'a NodeName),
     /// The whole cluster is stopped, so the quorum is given up on purpose. With `force`, also during a change, which
@@ -79,6 +80,10 @@ impl Controller {
             Request::Replace { node, .. } => (node, Some(Disruption::Reinstall)),
             Request::Remove { node, .. } => (node, Some(Disruption::Removal)),
             Request::Reboot(node) => return Ok(self.may_begin(moment, node, Disruption::Reboot)?),
+            Request::Defragment(node) => {
+                self.with_view(moment, |view| check_is_server(view, node))?;
+                (node, Some(Disruption::Defragmentation))
+            }
             // A worker may hang in the middle of a change.
             Request::CutPower(node) if moment.config.servers().all(|server| server.name != *node) => {
                 return Ok(());
@@ -174,6 +179,9 @@ impl Controller {
             Request::Uncordon(node) => unsaved.uncordon(self, moment, node)?,
             Request::Reboot(node) => {
                 unsaved.command_by_hand(moment, node, node.clone(), Action::Reboot { reinstall: false });
+            }
+            Request::Defragment(node) => {
+                unsaved.command_by_hand(moment, node, node.clone(), Action::Defragment)
             }
             Request::CutPower(node) => {
                 holders::note_power_cut(&mut unsaved.next.record, &mut unsaved.next.timers, node);

@@ -181,7 +181,9 @@ fn check_own(
             return Err(own_change(change));
         }
     }
-    if purpose == Purpose::OneNode || is_repair {
+    // Its permit ends with its result, so it must not take the place of a stop that is still to come.
+    let ends_early = kind == Disruption::Defragmentation && record.stops.contains_key(node);
+    if (purpose == Purpose::OneNode || is_repair) && !ends_early {
         return Ok(());
     }
     // A rollout could not tell its own faults from those of the other disruption. It may amend its own trial.

@@ -8,11 +8,12 @@ use tokio::sync::watch;
 /// Another server may be down for a moment, for example because it restarts, too.
 pub(super) const QUORUM_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Why this command stops k3s as soon as it begins.
+/// Why this command stops k3s or pauses etcd as soon as it begins.
 pub(super) fn find_immediate_stop(action: &Action) -> Option<StopPurpose> {
     match action {
         Action::EndVolumeUsers { .. } | Action::ShutDown => Some(StopPurpose::ClusterStop),
         Action::StopK3s | Action::Reboot { .. } | Action::Leave => Some(StopPurpose::OperatorOrder),
+        Action::Defragment => Some(StopPurpose::Change),
         // These two ask after they have verified their files.
         Action::SwitchVersions { .. } | Action::SwitchSystem { .. } => None,
         Action::Snapshot { .. }

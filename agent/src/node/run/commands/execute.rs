@@ -5,7 +5,7 @@ use crate::node::k3s::program::call;
 use crate::node::k3s::snapshot_room::check_room;
 use crate::node::k3s::{hold, units};
 use crate::node::run::commands::clearance::{QUORUM_TIMEOUT, find_immediate_stop, wait_for_clearance};
-use crate::node::run::commands::{addon, drain, os_update, removal, shutdown, upgrade, withdraw};
+use crate::node::run::commands::{addon, defragment, drain, os_update, removal, shutdown, upgrade, withdraw};
 use crate::state::{BootedSlot, Root};
 use crate::update::systems::Systems;
 use anyhow::{Context, Error, bail, ensure};
@@ -68,6 +68,7 @@ pub(super) async fn run(
         Action::RemoveMember { id, name, peer } => {
             removal::remove_member(root, *id, name.as_deref(), *peer).await
         }
+        Action::Defragment => defragment::run(root).await,
         Action::StopK3s => removal::stop_with_pods(root, units::stop(unit)).await,
         // The node service starts k3s in its next round.
         Action::StartK3s => hold::release(root).map(|()| "k3s may start".into()).map_err(Error::msg),

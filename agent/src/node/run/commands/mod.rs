@@ -8,6 +8,8 @@ mod blockers;
 mod clearance;
 /// Waits until Kubernetes' controller manager has a leader.
 mod controllers;
+/// Shrinks etcd's database.
+mod defragment;
 /// Evicts the pods of a node.
 mod drain;
 /// Executes a command.

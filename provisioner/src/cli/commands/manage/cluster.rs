@@ -1,5 +1,6 @@
 //! `muster cluster`: shows etcd's members, and lets the operator help when the cluster cannot go on by itself.
 
+mod defrag;
 mod destroy;
 mod power;
 mod restore;
@@ -36,6 +37,8 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration::parse_wait)]
         timeout: u64,
     },
+    /// Shrink etcd's database, one server at a time, and clear its alarm if it was full
+    Defrag,
     /// Stop all pods, then power off the workers and the servers
     Stop(power::StopArgs),
     /// Wake all nodes, wait until they are ready, and report any that are missing
@@ -90,6 +93,7 @@ pub(crate) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failu
     match command {
         ClusterCommand::Status { output } => status(&mut Client::new(common)?, *output),
         ClusterCommand::Grow { timeout } => grow_cluster(common, *timeout),
+        ClusterCommand::Defrag => defrag::run(common),
         ClusterCommand::Stop(args) => power::stop(common, args),
         ClusterCommand::Start(args) => power::start(common, args),
         ClusterCommand::Destroy(args) => destroy::run(common, args),

@@ -142,9 +142,10 @@ fn check_cancel(cluster: &Site, operation: Operation, place: usize, moment: &Mom
 #[test]
 #[ignore = "slow"]
 fn no_cancel_or_unlock_in_any_phase_leaves_anything_over() {
-    use Disruption::{Join, PowerCut, Shutdown, Teardown, Upgrade};
-    let plain =
-        Disruption::ALL.iter().filter(|kind| ![Join, PowerCut, Shutdown, Teardown, Upgrade].contains(kind));
+    use Disruption::{Defragmentation, Join, PowerCut, Shutdown, Teardown, Upgrade};
+    let plain = Disruption::ALL
+        .iter()
+        .filter(|kind| ![Defragmentation, Join, PowerCut, Shutdown, Teardown, Upgrade].contains(kind));
     let more = [Operation::UpgradeWithOption, Operation::NewPc, Operation::RemoveAndErase, Operation::Drain];
     let operations: Vec<Operation> = plain.copied().map(Operation::Plain).chain(more).collect();
     let mut cases = 0;

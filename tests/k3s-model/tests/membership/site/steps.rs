@@ -32,7 +32,14 @@ pub(crate) fn list_steps(random: &mut Random, at: usize) -> Vec<(u64, Vec<(u64, 
         (80, asks(&[(3, node(NodeAction::Cancel)), (1, Unlock)])),
         (50, asks(&[(4, Reinstall(at)), (1, node(NodeAction::Reinstall))])),
         (30, asks(&[(2, node(NodeAction::Remove)), (1, RemoveAndErase(at)), (1, DeleteLastEntry)])),
-        (50, asks(&[(3, node(NodeAction::Reboot)), (2, node(NodeAction::CutPower))])),
+        (
+            50,
+            asks(&[
+                (3, node(NodeAction::Reboot)),
+                (2, node(NodeAction::CutPower)),
+                (1, node(NodeAction::Defragment)),
+            ]),
+        ),
         (
             15,
             asks(&[

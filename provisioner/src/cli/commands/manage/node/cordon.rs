@@ -1,16 +1,16 @@
 //! Orders a drain, an uncordon or a cancellation, and shows its progress until a server has done it.
 
-use crate::api::node::{ActOnNode, CommandPart, CommandState, NodeAction};
+use crate::api::node::{ActOnNode, CommandState, NodeAction};
 use crate::api::routes;
 use crate::cli::clients::provisioner::Client;
-use crate::cli::operations::progress::{self, AWAY};
+use crate::cli::operations::progress::{self, judge_command, read_command};
 use crate::cli::options::{Common, duration};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::print;
 use clap::Args;
 use muster_protocol::hint::Hinted;
 use muster_protocol::ids::NodeName;
-use std::ops::ControlFlow::{self, Break, Continue};
+use std::ops::ControlFlow::Break;
 
 #[derive(Debug, Args)]
 pub(crate) struct CancelArgs {
@@ -36,7 +36,7 @@ pub(super) fn command(
         _ => ("uncordon", format!("muster node drain {name} reverses it")),
     };
     let continues = format!("the {what} of {name} continues\nhint: {hint}");
-    progress::wait(timeout_s, &continues, || judge(name, what, look(&mut client, &number)?))
+    progress::wait(timeout_s, &continues, || judge_command(name, what, read_command(&mut client, &number)?))
 }
 
 pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs) -> Result<(), Failure> {
@@ -50,13 +50,13 @@ pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs)
         format!("{name} is still being cancelled\nhint: muster status --watch shows the progress");
     progress::wait(*timeout, &continues, || {
         if let Some(drain) = &plan.cancelled_drain {
-            let part = look(&mut client, drain)?;
+            let part = read_command(&mut client, drain)?;
             if part.state == CommandState::Pending {
-                return judge(name, "end of the drain", part);
+                return judge_command(name, "end of the drain", part);
             }
         }
         let Some(uncordon) = &plan.command else { return Ok(Break(format!("{name}: cancelled"))) };
-        let part = look(&mut client, uncordon)?;
+        let part = read_command(&mut client, uncordon)?;
         if part.state == CommandState::Failed {
             // kubectl logs each of its attempts before it gives the cause.
             let cause = print::clean(part.text.lines().last().unwrap_or_default());
@@ -64,30 +64,7 @@ pub(super) fn cancel(common: &Common, CancelArgs { name, timeout }: &CancelArgs)
                 "{name} is cancelled, but still cordoned: {cause}\nhint: the provisioner keeps trying; muster status shows the cordon"
             )));
         }
-        let flow = judge(name, "uncordon", part)?;
+        let flow = judge_command(name, "uncordon", part)?;
         Ok(flow.map_break(|_| format!("{name}: cancelled and uncordoned")))
     })
-}
-
-/// A provisioner that restarts keeps its commands.
-fn look(client: &mut Client, number: &str) -> Result<CommandPart, Failure> {
-    match client.get(routes::COMMAND.at(number)) {
-        Err(failure) if failure.is_transient() => {
-            Ok(CommandPart { state: CommandState::Pending, text: AWAY.into() })
-        }
-        answer => answer,
-    }
-}
-
-fn judge(name: &NodeName, what: &str, part: CommandPart) -> Result<ControlFlow<String, String>, Failure> {
-    let text = print::clean_lines(&part.text);
-    match part.state {
-        CommandState::Pending if text.is_empty() => Ok(Continue(format!("{name}: waiting for the {what}"))),
-        CommandState::Pending => Ok(Continue(format!("{name}: {text}"))),
-        CommandState::Unanswered => Err(Code::TimedOut.because(format!(
-            "the {what} of {name} was not answered in time\nhint: muster cluster status shows whether the servers are healthy"
-        ))),
-        CommandState::Done => Ok(Break(text)),
-        CommandState::Failed => Err(Code::Failed.because(Hinted::of_line(&text).two_lines())),
-    }
 }

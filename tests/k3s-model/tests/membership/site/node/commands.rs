@@ -25,7 +25,13 @@ impl Site {
         node.run.log.note_running(&verified);
         let command = verified.into_inner();
         let Command { fence, ref action, .. } = command;
-        if !matches!(action, Action::StopK3s | Action::SwitchVersions { .. } | Action::SwitchSystem { .. }) {
+        if !matches!(
+            action,
+            Action::StopK3s
+                | Action::Defragment
+                | Action::SwitchVersions { .. }
+                | Action::SwitchSystem { .. }
+        ) {
             let outcome = self.carry_out(id, action);
             self.nodes[id].run.log.finished(fence, outcome);
             self.nodes[id].run.next_round = self.now;
@@ -34,6 +40,7 @@ impl Site {
             Action::ShutDown | Action::Leave => self.note_stop(id, kind(action).word),
             Action::Reboot { .. }
             | Action::StopK3s
+            | Action::Defragment
             | Action::SwitchVersions { .. }
             | Action::SwitchSystem { .. } => {
                 self.check_stop(id, kind(action).word);
@@ -125,6 +132,7 @@ impl Site {
                 node.marker.iter_mut().for_each(|marker| marker.reinstall_pending |= *reinstall);
             }
             Action::ShutDown => node.run.is_held_until_boot = true,
+            Action::Defragment => ensure!(world.is_running(node.slot), "etcd does not answer"),
             // No pod uses a volume here.
             Action::EndVolumeUsers { .. } | Action::Unknown => {}
         }

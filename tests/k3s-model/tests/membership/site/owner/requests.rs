@@ -256,6 +256,7 @@ impl Site {
             Disruption::OsUpdate => Request::UpdateOs { is_bad: false },
             Disruption::OsRollback => Request::Node(NodeAction::Rollback, place),
             Disruption::Removal => Request::Node(NodeAction::Remove, place),
+            Disruption::Defragmentation => Request::Node(NodeAction::Defragment, place),
             Disruption::PowerCut => Request::Node(NodeAction::CutPower, place),
             Disruption::Shutdown | Disruption::Teardown => Request::Node(NodeAction::ShutDown, place),
             // Any other one is the action of `muster node` with the same name.
