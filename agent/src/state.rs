@@ -58,6 +58,8 @@ pub const STATUS: &str = "/run/muster/status";
 /// An empty file. Its time stamp is the last time that was surely right. PID 1 starts with it if the machine's own clock is
 /// behind.
 pub const LAST_RIGHT: &str = "/var/lib/muster/clock";
+/// An empty file: the machine has booted with a time that was surely wrong, and nobody has confirmed its clock since.
+pub(crate) const CLOCK_IS_GUESS: &str = "/run/muster/clock-is-guess";
 
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {

@@ -2,7 +2,7 @@
 //! NTP or the provisioner's signed time corrects it (`node::run::time_sync`).
 
 use crate::clock::unix_ms;
-use crate::state::{LAST_RIGHT, Root};
+use crate::state::{CLOCK_IS_GUESS, LAST_RIGHT, Root};
 use muster_protocol::signed::Trust;
 use std::time::UNIX_EPOCH;
 
@@ -18,6 +18,7 @@ pub(super) fn floor(trust: &Trust, data: &Root) -> anyhow::Result<()> {
     if unix_ms() / 1000 < earliest {
         tracing::info!(to = earliest, "the clock was in the past; set it to the last known good time");
         crate::clock::set(earliest.saturating_mul(1000))?;
+        Root::new("/").publish(CLOCK_IS_GUESS, b"")?;
     }
     Ok(())
 }

@@ -73,7 +73,12 @@ pub(crate) async fn restart(unit: &str) -> anyhow::Result<()> {
 
 /// Reloads a unit. It starts one that is down, and restarts one that cannot reload, as in an older OS.
 pub(crate) async fn reload(root: &Root, unit: &str) -> anyhow::Result<()> {
-    run(&own_systemctl(root), &["reload-or-restart", "--no-block", unit], SYSTEMCTL_TIMEOUT).await.map(drop)
+    queue_job(root, "reload-or-restart", unit).await
+}
+
+/// Gives systemd a job such as `stop` for a unit other than k3s, and does not wait for it.
+pub(crate) async fn queue_job(root: &Root, verb: &str, unit: &str) -> anyhow::Result<()> {
+    run(&own_systemctl(root), &[verb, "--no-block", unit], SYSTEMCTL_TIMEOUT).await.map(drop)
 }
 
 /// Stops a unit and waits until it is down. k3s leaves its pods running.

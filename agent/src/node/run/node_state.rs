@@ -9,8 +9,9 @@ use crate::node::report::stages::{BootStages, begins};
 use crate::node::run::prepare::Meter;
 use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
+use crate::node::run::time_sync::limits::ClockFacts;
 use crate::node::run::{health, host_files, sandbox};
-use crate::state::Root;
+use crate::state::{CLOCK_IS_GUESS, Root};
 use anyhow::Context;
 use muster_protocol::quorum::stop::QuorumView;
 use muster_protocol::status::{State, Status};
@@ -66,6 +67,15 @@ impl NodeState {
         if self.memory.problems.get(Topic::Hosts).is_some() {
             let written = host_files::write(&self.root, self.local.manifest.get(), &self.machine.boot);
             self.memory.problems.check(Topic::Hosts, written);
+        }
+    }
+
+    pub(super) fn gather_clock_facts(&self) -> ClockFacts {
+        ClockFacts {
+            k3s_runs: self.seen.k3s_may_run(),
+            is_guess: self.root.exists(CLOCK_IS_GUESS),
+            certificates_left_s: self.seen.certificates_end.and_then(|end| end.checked_sub(unix_ms() / 1000)),
+            is_adopted: self.machine.boot.adopted,
         }
     }
 

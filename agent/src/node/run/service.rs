@@ -227,8 +227,7 @@ impl Service {
         node.seen.is_installing = self.installer.task.is_busy();
         node.seen.is_in_command = self.commands.task.is_busy();
         self.observer.follow_kata(node).await;
-        let problem =
-            self.clocks.follow_ntp(&node.root, node.seen.k3s_may_run(), node.machine.boot.adopted).await;
+        let problem = self.clocks.follow_ntp(&node.root, node.gather_clock_facts()).await;
         node.memory.problems.update_hinted(Topic::Ntp, problem);
         node.seen.clock_is_right = self.clocks.are_right();
         let now_ms = uptime_ms();
@@ -328,8 +327,8 @@ impl Service {
         let problems = &mut node.memory.problems;
         let Some((request, reply, clock)) = problems.check(Topic::Provisioner, ended) else { return false };
         if let Some(sample) = clock {
-            let (runs, adopted) = (node.seen.k3s_may_run(), node.machine.boot.adopted);
-            problems.check(Topic::Clock, self.clocks.compare(sample, runs, adopted));
+            let compared = self.clocks.compare(sample, node.gather_clock_facts());
+            node.memory.problems.check(Topic::Clock, compared);
         }
         if was_unreachable || self.uplink.artifacts() != former_artifacts {
             node.memory.retry_now();

@@ -5,13 +5,16 @@
 
 /// Steps the clock to NTP's time.
 mod chrony;
+/// Decides whether a time source is believed.
+pub(super) mod limits;
 /// The time without jumps.
 pub(super) mod steady;
 
 use crate::clock::{unix_ms, uptime_ms};
-use crate::state::{LAST_RIGHT, Root, StateError};
+use crate::state::{CLOCK_IS_GUESS, LAST_RIGHT, Root, StateError};
 use anyhow::{Context, bail};
 use chrony::{Chrony, NtpState};
+use limits::{ClockFacts, describe_refusal, is_credible};
 use muster_identity::clock::is_synchronised;
 use muster_protocol::hint::Hinted;
 use std::collections::VecDeque;
@@ -63,8 +66,12 @@ pub(super) struct Samples {
 
 impl Samples {
     /// Notices jumps, and lets NTP step the clock. Call this in every round. Returns a problem for the operator.
-    pub(super) async fn follow_ntp(&mut self, root: &Root, k3s_runs: bool, adopted: bool) -> Option<Hinted> {
-        let has_stepped = !adopted && self.chrony.step_if_due(root, k3s_runs, uptime_ms()).await;
+    pub(super) async fn follow_ntp(&mut self, root: &Root, facts: ClockFacts) -> Option<Hinted> {
+        // The newest one, because a paused VM's earlier ones still look fresh.
+        let newest = self.newest.back().filter(|it| uptime_ms().saturating_sub(it.at_ms) <= FRESH_MS);
+        let provisioner_s = newest.map(|sample| sample.offset_ms / 1000);
+        let has_stepped =
+            !facts.is_adopted && self.chrony.step_if_due(root, facts, provisioner_s, uptime_ms()).await;
         self.forget_after_jump();
         self.agreed |= has_stepped;
         match self.chrony.state {
@@ -78,7 +85,10 @@ impl Samples {
             NtpState::NoSource
             | NtpState::NothingToCorrect
             | NtpState::Stepped
-            | NtpState::Slewing { .. } => None,
+            | NtpState::Slewing { .. } => self
+                .chrony
+                .refused_s
+                .map(|offset_s| Hinted::of_line(&describe_refusal("its time server", offset_s))),
         }
     }
 
@@ -98,6 +108,7 @@ impl Samples {
             return Ok(());
         }
         self.write_at_ms = now_ms + WRITE_EVERY_MS;
+        root.remove(CLOCK_IS_GUESS)?;
         root.write(LAST_RIGHT, b"", 0o600)
     }
 
@@ -106,9 +117,8 @@ impl Samples {
         self.agreed || is_synchronised()
     }
 
-    /// Adds a measurement and corrects the clock if necessary. An error is shown to the operator. The clock of an
-    /// adopted machine is not ours to set.
-    pub(super) fn compare(&mut self, sample: Sample, k3s_runs: bool, adopted: bool) -> anyhow::Result<()> {
+    /// Adds a measurement and corrects the clock if necessary. An error is shown to the operator.
+    pub(super) fn compare(&mut self, sample: Sample, facts: ClockFacts) -> anyhow::Result<()> {
         self.forget_after_jump();
         // The kernel calls such a clock unsynchronised, although NTP works. Two corrections would add up.
         if matches!(self.chrony.state, NtpState::Stepped | NtpState::Slewing { .. }) {
@@ -119,19 +129,22 @@ impl Samples {
         self.note(sample);
         let Some(best) = self.best(sample.at_ms) else { return Ok(()) };
         self.offset_ms = Some(best.offset_ms);
-        match correction(best, is_synchronised(), k3s_runs) {
+        match correction(best, is_synchronised(), facts.k3s_runs) {
             Correction::Leave => self.agreed = true,
             Correction::TooFarAhead(ms) => {
                 bail!(
                     "the clock is {ms} ms ahead and cannot be set while k3s is running (hint: configure a working NTP server, or reboot this node)"
                 );
             }
-            Correction::By(ms) if adopted => {
+            Correction::By(ms) if facts.is_adopted => {
                 bail!(
                     "the clock is {} ms {} (hint: enable NTP, for example with timedatectl set-ntp true)",
                     ms.unsigned_abs(),
                     if ms > 0 { "behind" } else { "ahead" }
                 );
+            }
+            Correction::By(ms) if !is_credible(ms / 1000, None, facts) => {
+                bail!(describe_refusal("the provisioner's clock", ms / 1000));
             }
             Correction::By(ms) => {
                 crate::clock::set(unix_ms().saturating_add_signed(ms)).context("cannot set the clock")?;
@@ -187,6 +200,9 @@ mod tests {
     use super::*;
     use crate::testing::scratch;
 
+    const ADOPTED: ClockFacts =
+        ClockFacts { k3s_runs: true, is_guess: false, certificates_left_s: None, is_adopted: true };
+
     fn sample(offset_ms: i64, round_trip_ms: u64) -> Sample {
         Sample { at_ms: 1000, offset_ms, round_trip_ms }
     }
@@ -239,17 +255,17 @@ mod tests {
     #[test]
     fn the_clock_of_an_adopted_machine_is_not_set() {
         let mut samples = Samples::default();
-        let told = samples.compare(sample(90_000, 20), false, true);
+        let told = samples.compare(sample(90_000, 20), ADOPTED);
         assert!(is_synchronised() || told.unwrap_err().to_string().contains("90000 ms behind"));
     }
 
     #[tokio::test]
     async fn a_clock_that_has_jumped_is_no_longer_confirmed() {
         let mut samples = Samples::default();
-        samples.compare(sample(0, 20), true, true).unwrap();
+        samples.compare(sample(0, 20), ADOPTED).unwrap();
         for (jump_ms, is_known) in [(0, true), (60_000, false)] {
             samples.boot_unix_ms += jump_ms;
-            samples.follow_ntp(&scratch(), true, true).await;
+            samples.follow_ntp(&scratch(), ADOPTED).await;
             assert_eq!([samples.agreed, samples.best(1000).is_some()], [is_known; 2]);
         }
     }
@@ -258,8 +274,8 @@ mod tests {
     async fn a_clock_that_ntp_slows_is_reported_and_left_to_ntp() {
         let mut samples = Samples::default();
         samples.chrony.state = NtpState::Slewing { offset_s: -90 };
-        assert!(samples.follow_ntp(&scratch(), true, true).await.unwrap().message.contains("90 s ahead"));
-        samples.compare(sample(-90_000, 20), true, true).unwrap();
+        assert!(samples.follow_ntp(&scratch(), ADOPTED).await.unwrap().message.contains("90 s ahead"));
+        samples.compare(sample(-90_000, 20), ADOPTED).unwrap();
         assert!(!samples.agreed);
     }
 
