@@ -123,6 +123,7 @@ codes! {
     DataDiskFull = "data-disk-full", Warning;
     GpuHealth = "gpu-health", Warning;
     DiskHealth = "disk-health", Warning;
+    NicReset = "nic-reset", Warning;
     UncleanRestarts = "unclean-restarts", Warning;
     SettingsFailed = "settings-failed", Warning;
     KernelArgsLost = "kernel-args-lost", Warning;

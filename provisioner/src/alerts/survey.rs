@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// What will stop a node that still runs, or endangers it. Each is an incident of its own, as each sickness is.
-const POSTED_WARNINGS: [ConditionCode; 5] = [
+const POSTED_WARNINGS: [ConditionCode; 6] = [
     ConditionCode::AddressConflict,
     ConditionCode::CertificatesExpire,
     ConditionCode::Cloned,
+    ConditionCode::NicReset,
     ConditionCode::OsOutdated,
     ConditionCode::SystemDiskFull,
 ];

@@ -137,7 +137,7 @@ async fn apply_link_files(root: &Root, nics: &[&Interface]) -> anyhow::Result<()
 }
 
 /// Below another root, this runs that root's own program, so no test can change the network of its host.
-pub(super) async fn run_tool(root: &Root, name: &str, arguments: &[&str]) -> anyhow::Result<String> {
+pub(crate) async fn run_tool(root: &Root, name: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let mut program = Program::new(root.path("/usr/bin").join(name), TOOL_TIMEOUT);
     let output = program.args(arguments).run().await.with_context(|| format!("cannot run {name}"))?;
     let complaint = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");

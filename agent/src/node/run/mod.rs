@@ -53,6 +53,8 @@ mod lease;
 mod left_address;
 /// Applies network files, and pings the peers during their trial.
 mod network_watch;
+/// Resets a NIC that hangs.
+mod nic_watch;
 /// Keeps a declared address on a port that has a link.
 mod port_watch;
 /// Installs everything that k3s needs before its first start.

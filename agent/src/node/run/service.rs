@@ -15,6 +15,7 @@ use crate::node::run::commands::CommandRunner;
 use crate::node::run::disk_watch::SystemDiskWatch;
 use crate::node::run::file_installer::FileInstaller;
 use crate::node::run::kernel_args::check_kernel_args;
+use crate::node::run::nic_watch::NicWatch;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::observe::Observer;
 use crate::node::run::os_update_watch::OsUpdateWatch;
@@ -60,6 +61,7 @@ struct Service {
     node: NodeState,
     observer: Observer,
     system_disk: SystemDiskWatch,
+    nic_watch: NicWatch,
     port_watch: PortWatch,
     clocks: Samples,
     settings: AppliedSettings,
@@ -168,6 +170,7 @@ impl Service {
         Ok(Self {
             observer,
             system_disk: SystemDiskWatch::default(),
+            nic_watch: NicWatch::default(),
             port_watch: PortWatch::default(),
             clocks: Samples::default(),
             settings: AppliedSettings::default(),
@@ -217,6 +220,7 @@ impl Service {
         if !self.commands.is_leaving() {
             self.system_disk.follow(node, uptime_ms());
         }
+        self.nic_watch.follow(node, uptime_ms()).await;
         self.port_watch.follow(node, uptime_ms()).await;
         self.observer.follow_address(node).await;
         self.observer.follow_data_disks(node);
@@ -277,6 +281,7 @@ impl Service {
         warnings.extend(self.lost_kernel_args.clone());
         warnings.extend(self.settings_watch.runner.describe_next_boot(&self.node));
         warnings.extend(self.port_watch.describe_wait(&self.node));
+        warnings.extend(self.nic_watch.describe_resets(&self.node.local.manifest.get().node));
         status.conditions.get_or_insert_default().extend(warnings);
         status
     }
