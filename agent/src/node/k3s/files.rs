@@ -48,6 +48,12 @@ pub(crate) fn place(
     if !wanted.files.iter().all(|file| is_intact(&version.path(), file)) {
         fill(&version, wanted, source)?;
     }
+    activate(root, wanted, may_replace)
+}
+
+/// The last step of [`place`], for files that are verified.
+pub(crate) fn activate(root: &Root, wanted: &K3s, may_replace: bool) -> Result<bool, PlaceError> {
+    let version = Version::new(root.path(BASE), &wanted.version)?;
     let current = version.switch(may_replace)?;
     if current {
         link_images(root, &version.path(), wanted)?;

@@ -114,12 +114,24 @@ pub fn install(
     // Also removes an archive that is left from before a crash.
     root.remove(&archive_path)?;
     version.clear_damaged()?;
+    let activated = activate(root, kata, k3s_version, may_replace)?;
+    Ok(Installed { changed: !complete || tuned || activated.changed, ..activated })
+}
+
+/// The last step of [`install`], for files that are verified.
+pub(crate) fn activate(
+    root: &Root,
+    kata: &Kata,
+    k3s_version: &str,
+    may_replace: bool,
+) -> Result<Installed, KataError> {
+    let version = Version::new(root.path(BASE), &kata.version)?;
     let was_current = version.is_current();
     let current = version.switch(may_replace)?;
     let configured = containerd::configure(root, k3s_version, &kata.settings, may_replace)?;
     let modules: String = MODULE_NAMES.iter().map(|name| format!("{name}\n")).collect();
     root.write_if_other(MODULES, modules.as_bytes(), 0o644)?;
-    Ok(Installed { changed: !complete || tuned || configured || (current && !was_current), current })
+    Ok(Installed { changed: configured || (current && !was_current), current })
 }
 
 /// There must be room for the archive three times: for itself, for the files that are unpacked from it, and as a reserve
