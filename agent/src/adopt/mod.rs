@@ -14,6 +14,8 @@ pub mod facts;
 mod ingress;
 /// The first contact with the provisioner.
 mod join;
+/// Warns of an old NVIDIA container toolkit.
+mod nvidia_toolkit;
 /// Decides whether the machine can be adopted.
 pub mod preflight;
 
@@ -121,7 +123,8 @@ fn look(root: &Root, trust: &Trust, provisioner: Option<SocketAddr>) -> anyhow::
     if !refusals.is_empty() {
         bail!("this machine cannot be adopted; nothing was changed:\n{}", refusals.join("\n"));
     }
-    if let Some(warning) = preflight::describe_untested_system(&facts.system) {
+    let untested = preflight::describe_untested_system(&facts.system);
+    for warning in untested.into_iter().chain(nvidia_toolkit::describe_old_toolkit(root)) {
         eprintln!("warning: {warning}");
     }
     // A machine that is adopted already must still get a new agent.

@@ -1,8 +1,10 @@
-//! Removes the network of k3s: its bridge and tunnels, and the firewall rules of kube-proxy, flannel and the CNI
+//! Removes the network of k3s: its bridge, tunnels and routes, and the firewall rules of kube-proxy, flannel and the CNI
 //! plugins. Rules and interfaces of others stay.
 
+use crate::node::k3s::gate::local::LocalState;
 use crate::program::{Program, RunError};
 use crate::state::Root;
+use muster_protocol::k3s::{networks::PODS, plain};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -26,6 +28,13 @@ pub(crate) fn remove(root: &Root) {
             call(&folders, "ip", &["link", "delete", &link], "");
         }
     }
+    // With flannel's `host-gw`, these use the machine's own port, so they outlive the links above.
+    for network in list_pod_networks(root) {
+        let routes = call(&folders, "ip", &["-4", "route", "show", "proto", "boot", "root", &network], "");
+        for (pods, node) in find_pod_routes(&routes.unwrap_or_default(), &network) {
+            call(&folders, "ip", &["route", "delete", pods, "via", node, "proto", "boot"], "");
+        }
+    }
     for (save, restore) in [("iptables-save", "iptables-restore"), ("ip6tables-save", "ip6tables-restore")] {
         let Some(rules) = call(&folders, save, &[], "") else { continue };
         if let Some(others) = without_k3s(&rules) {
@@ -39,6 +48,24 @@ pub(crate) fn remove(root: &Root) {
             call(&folders, "nft", &["delete", "table", family, "kube-proxy"], "");
         }
     }
+}
+
+fn list_pod_networks(root: &Root) -> Vec<String> {
+    let Some(local) = LocalState::read(root).ok().filter(|local| local.saved.started) else {
+        return Vec::new();
+    };
+    let (option, default) = PODS;
+    let declared = local.manifest.get().k3s.shared.iter().find(|(key, _)| plain(key) == option);
+    let all = declared.map_or(default.into(), |(_, values)| values.join(","));
+    all.split(',').map(str::trim).filter(|network| !network.contains(':')).map(String::from).collect()
+}
+
+/// The destination and gateway of each route to one node's pods, from the output of `ip route`.
+fn find_pod_routes<'a>(routes: &'a str, network: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+    routes.lines().filter_map(move |line| {
+        let (pods, rest) = line.split_once(" via ")?;
+        (pods != network && pods.contains('/')).then_some((pods, rest.split(' ').next()?))
+    })
 }
 
 /// The output, or `None` if there is no such tool or it failed.
@@ -96,6 +123,13 @@ fn without_k3s(rules: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_routes_to_other_nodes_pods_are_deleted() {
+        let routes = "10.42.0.0/16 via 10.8.0.1 dev tun0\n10.42.1.0/24 via 10.77.0.12 dev eth0\n\
+            10.42.2.0/24 dev wlan0 scope link\n10.42.9.9 via 10.8.0.1 dev tun0\n";
+        assert!(find_pod_routes(routes, "10.42.0.0/16").eq([("10.42.1.0/24", "10.77.0.12")]));
+    }
 
     #[test]
     fn dockers_rules_stay() {

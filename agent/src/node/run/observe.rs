@@ -68,7 +68,11 @@ impl Observer {
         let (root, boot, manifest) = (&node.root, &mut node.machine.boot, node.local.manifest.get());
         let problems = &mut node.memory.problems;
         match boot.adopted {
-            true => problems.update_hinted(Topic::Address, boot_record::refresh(root, boot, manifest)),
+            true => {
+                let problem = boot_record::refresh(root, boot, manifest)
+                    .or_else(|| node_ip::describe_wireless(root, boot.address?.address, &manifest.node));
+                problems.update_hinted(Topic::Address, problem);
+            }
             false => self.lease.follow(root, boot, manifest, problems, uptime_ms()).await,
         }
         let declared =

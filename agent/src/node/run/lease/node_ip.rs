@@ -4,6 +4,8 @@
 use crate::net::route::port_with;
 use crate::node::k3s::gate::config::CONFIG;
 use crate::state::Root;
+use muster_protocol::hint::Hinted;
+use muster_protocol::ids::NodeName;
 use std::net::Ipv4Addr;
 
 /// `node-ip` must be out of date for so long. The gate may be about to write it.
@@ -13,12 +15,34 @@ const PAUSE_MS: u64 = 30_000;
 
 /// Whether the gate last gave k3s another address than this one, or none.
 pub(in crate::node::run) fn is_outdated(root: &Root, address: Ipv4Addr, is_adopted: bool) -> bool {
-    let Ok(Some(config)) = root.read(CONFIG) else { return false };
-    let config = String::from_utf8_lossy(&config);
-    let given =
-        config.lines().find_map(|line| line.strip_prefix("node-ip: ")?.trim_matches('"').parse().ok());
+    let Some(given) = read_node_ip(root) else { return false };
     // The address of an adopted machine follows its routes, which a VPN or Wi-Fi may change for a while.
     given != Some(address) && !(is_adopted && given.and_then(port_with).is_some())
+}
+
+/// The warning for an adopted machine whose Wi-Fi came up before its cable. `address` is the one that it prefers now.
+pub(in crate::node::run) fn describe_wireless(
+    root: &Root,
+    address: Ipv4Addr,
+    node: &NodeName,
+) -> Option<Hinted> {
+    let port = port_with(read_node_ip(root)?.filter(|given| *given != address)?)?.name;
+    root.exists(&format!("/sys/class/net/{port}/phy80211")).then(|| {
+        Hinted::new(
+            format!(
+                "k3s uses the Wi-Fi interface {port}, although the route to the cluster is now from {address}"
+            ),
+            format!(
+                "give it an `address` in cluster.toml, or turn its Wi-Fi off; or muster node reboot {node}"
+            ),
+        )
+    })
+}
+
+/// `None` if the gate has written no configuration yet.
+fn read_node_ip(root: &Root) -> Option<Option<Ipv4Addr>> {
+    let config = String::from_utf8(root.read(CONFIG).ok()??).ok()?;
+    Some(config.lines().find_map(|line| line.strip_prefix("node-ip: ")?.trim_matches('"').parse().ok()))
 }
 
 /// Spaces the restarts. Pure.
@@ -46,6 +70,16 @@ mod tests {
     use super::*;
     use crate::node::k3s::gate::config::{TokenFiles, worker};
     use crate::testing::{Cluster, scratch};
+
+    #[test]
+    fn a_k3s_that_stays_on_wi_fi_gets_a_warning() {
+        let (root, node) = (crate::testing::scratch(), crate::testing::Cluster::name(4));
+        let warns = |preferred: [u8; 4]| describe_wireless(&root, preferred.into(), &node).is_some();
+        root.publish(CONFIG, b"node-ip: \"127.0.0.1\"\n").unwrap();
+        assert!(!warns([10, 99, 0, 14]), "a VPN has only changed the route");
+        root.publish("/sys/class/net/lo/phy80211", b"").unwrap();
+        assert!(warns([10, 99, 0, 14]) && !warns([127, 0, 0, 1]));
+    }
 
     #[test]
     fn node_ip_is_read_as_the_gate_writes_it() {
