@@ -16,7 +16,7 @@ const ADDRESS_TIMEOUT_MS: u64 = 10_000;
 
 /// Call this once the machine is certain to boot its disk.
 pub(super) fn settle(machine: &mut Machine) -> anyhow::Result<()> {
-    let setup = Setup::of(machine.manifest.as_ref(), machine.key()?.other_in_firmware);
+    let setup = machine.choose_address_setup()?;
     let (Setup::Declared(network), Some(net), Some(background)) = (&setup, &machine.net, &machine.background)
     else {
         return Ok(());

@@ -121,6 +121,10 @@ impl Machine {
         self.key.as_ref().context("there is no node key")
     }
 
+    pub(super) fn choose_address_setup(&self) -> anyhow::Result<Setup> {
+        Ok(Setup::of(self.manifest.as_ref(), self.key()?.other_in_firmware, self.numbers.moved_to))
+    }
+
     /// It may be somebody else's PC that has netbooted in a discovery window.
     pub(super) fn is_stranger(&self) -> bool {
         self.standing != Standing::Declared && self.own_disk.is_none()

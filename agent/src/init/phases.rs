@@ -274,8 +274,7 @@ fn links(machine: &mut Machine) -> anyhow::Result<()> {
 /// Starts configuring addresses: the manifest on the disk, if any, has been read by now.
 fn network(machine: &mut Machine) -> anyhow::Result<()> {
     let net = machine.net.as_ref().context("the network was not started")?;
-    net.setup
-        .send_replace(Setup::of(machine.manifest.as_ref(), machine.key()?.other_in_firmware).giving_way());
+    net.setup.send_replace(machine.choose_address_setup()?.giving_way());
     Ok(())
 }
 

@@ -75,10 +75,15 @@ pub(super) enum Setup {
 }
 
 impl Setup {
-    /// `firmware_key` is the machine's own key, if the disk has another one.
-    pub(super) fn of(manifest: Option<&manifest::Manifest>, firmware_key: Option<Fingerprint>) -> Self {
+    /// `firmware_key` is the machine's own key, if the disk has another one. `moved_to` is the last machine that a
+    /// manifest has accepted; one from a restored provisioner may lack it.
+    pub(super) fn of(
+        manifest: Option<&manifest::Manifest>,
+        firmware_key: Option<Fingerprint>,
+        moved_to: Option<Fingerprint>,
+    ) -> Self {
         match manifest.filter(|manifest| manifest.network.address.is_some()) {
-            Some(manifest) if firmware_key.is_some_and(|key| manifest.moved_to != Some(key)) => {
+            Some(manifest) if firmware_key.is_some_and(|key| manifest.moved_to.or(moved_to) != Some(key)) => {
                 Self::IfFree(manifest.network.clone())
             }
             Some(manifest) => Self::Declared(manifest.network.clone()),
@@ -234,7 +239,7 @@ mod tests {
         let manifest = manifest::Manifest { network: declared(&[1]), ..Cluster::new().manifest(1) };
         let key = SecretKey::from_seed([77; 32]).public().fingerprint();
         let accepted = manifest::Manifest { moved_to: Some(key), ..manifest.clone() };
-        let double = Setup::of(Some(&manifest), Some(key));
+        let double = Setup::of(Some(&manifest), Some(key), None);
         let mode = |setup: &Setup, is_taken| plan(&[nic(1, true)], &setup.after_probe(is_taken))[0];
         let handed_over = |setup: &Setup, address| {
             setup.for_installed_system(&manifest.network, &[port(1, address)]).address.is_some()
@@ -242,7 +247,11 @@ mod tests {
         assert_eq!((mode(&double, false), mode(&double, true)), (AddressMode::Static, AddressMode::Dhcp));
         assert!(handed_over(&double, Some("10.77.0.11/24")));
         assert!(!handed_over(&double, Some("10.77.0.150/24")) && !handed_over(&double, None));
-        for own in [Setup::of(Some(&manifest), None), Setup::of(Some(&accepted), Some(key))] {
+        for own in [
+            Setup::of(Some(&manifest), None, None),
+            Setup::of(Some(&accepted), Some(key), None),
+            Setup::of(Some(&manifest), Some(key), Some(key)),
+        ] {
             assert_eq!(mode(&own, true), AddressMode::Static, "a forged answer must not cut a node off");
             assert!(handed_over(&own, None));
         }

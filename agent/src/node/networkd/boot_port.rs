@@ -53,6 +53,8 @@ pub(crate) async fn move_boot_port(
         port.mac != to.mac && (left.contains(&port.mac) || old.ends_with(&port.mac.to_string()))
     }) {
         run_tool(root, "ip", &["-4", "address", "flush", "dev", &port.name]).await?;
+        // A file of the owner may have given it another address since the reload. Otherwise, it is unmanaged.
+        let _unmanaged = run_tool(root, "networkctl", &["reconfigure", &port.name]).await;
     }
     run_tool(root, "networkctl", &["reconfigure", &to.name]).await.map(drop)
 }
