@@ -87,3 +87,12 @@ async fn a_snapshot_whose_time_k3s_has_rounded_up_is_accepted() {
     take(shared.clone(), identity()).await.unwrap();
     assert!(shared.snapshot().is_some());
 }
+
+#[tokio::test]
+async fn old_snapshots_are_pruned_even_if_the_new_one_fails() {
+    let (root, _) = sealed(&Cluster::new(), b"etcd");
+    saved(1, member()).save(&root).unwrap();
+    write_program(&root, K3S, b"#!/bin/sh\n[ $2 = prune ] && : >$0.pruned\n");
+    take(shared_status(&root, 1), identity()).await.unwrap_err();
+    assert!(root.exists(&format!("{K3S}.pruned")));
+}
