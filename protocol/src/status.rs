@@ -97,6 +97,9 @@ pub struct Status {
     /// What pods keep in `emptyDir` volumes, by the names of the pods. It is lost when they are moved away.
     #[serde(default, skip_serializing_if = "Vec::is_empty", deserialize_with = "first::<256, _, _>")]
     pub empty_dirs: Vec<LocalVolume>,
+    /// How long ago those two lists were measured. `None` up to release 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volumes_age_ms: Option<u64>,
     /// Stages of this boot so far, for the timeline.
     #[serde(deserialize_with = "first::<256, _, _>")]
     pub stages: Vec<Stage>,

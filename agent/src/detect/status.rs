@@ -53,5 +53,6 @@ pub(crate) fn blank_status(
         volumes: Vec::new(),
         empty_dirs: Vec::new(),
         stages: Vec::new(),
+        volumes_age_ms: None,
     }
 }

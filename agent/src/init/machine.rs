@@ -8,7 +8,7 @@ use super::earliest_time;
 use super::key::{KeyStorage, NodeKey};
 use super::network::Net;
 use super::own_disk::{self, OwnDisk};
-use super::ports::{Port, port_to};
+use super::ports::{Port, Setup, port_to};
 use super::power_button::PowerButton;
 use super::stranger::{Standing, StuckTimer};
 use super::timeline::{Timeline, timed};

@@ -4,7 +4,6 @@ use super::background::Background;
 use super::machine::Machine;
 use super::network::Net;
 use super::own_disk::{OwnDisk, is_settled, markers};
-use super::ports::Setup;
 use super::power_button::PowerButton;
 use super::timeline::timed;
 use super::{coldplug, decide, earliest_time, end, inventory, key, loader, mounts, trial};

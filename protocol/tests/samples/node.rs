@@ -171,6 +171,7 @@ pub(crate) fn status() -> Status {
         volumes: Vec::new(),
         empty_dirs: Vec::new(),
         stages: vec![Stage { step: "write".into(), started_ms: 20_000, ms: 15_000, bytes: Some(500 << 20) }],
+        volumes_age_ms: None,
     }
 }
 

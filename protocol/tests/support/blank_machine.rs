@@ -85,5 +85,6 @@ pub(crate) fn blank_status(key: Fingerprint, state: State) -> Status {
         volumes: Vec::new(),
         empty_dirs: Vec::new(),
         stages: Vec::new(),
+        volumes_age_ms: None,
     }
 }

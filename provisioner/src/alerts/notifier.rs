@@ -127,7 +127,7 @@ impl Notifier {
             Reboot | CutPower | EndVolumeUsers { .. } => StopKind::Restart,
             ShutDown => StopKind::Shutdown,
             // These either stop nothing, or are changes that the status shows.
-            Reinstall | Remove | Drain | Uncordon | Rollback | Cancel => return Ok(()),
+            Reinstall | Remove | Drain | Uncordon | Defragment | Rollback | Cancel => return Ok(()),
         };
         let mut row = self.row.clone();
         row.stops.add(now.mono_ms, node.as_str(), kind, boot);

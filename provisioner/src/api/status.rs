@@ -224,6 +224,9 @@ pub struct MachinePart {
 #[serde(default)]
 pub struct ReportedPodData {
     pub reported_unix_ms: u64,
+    /// How long before that report it was measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<u64>,
     pub volumes: Vec<LocalVolume>,
     pub empty_dirs: Vec<LocalVolume>,
 }

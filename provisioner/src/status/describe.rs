@@ -305,6 +305,7 @@ fn pod_data(live: &LiveStatus) -> Option<ReportedPodData> {
     let status = live.status.as_ref().filter(|it| !(it.volumes.is_empty() && it.empty_dirs.is_empty()))?;
     Some(ReportedPodData {
         reported_unix_ms: live.kernel_unix_ms.saturating_add(status.uptime_ms),
+        age_ms: status.volumes_age_ms,
         volumes: status.volumes.clone(),
         empty_dirs: status.empty_dirs.clone(),
     })

@@ -61,6 +61,8 @@ impl Storage {
 pub(crate) struct DiskUse {
     pub(crate) volumes: Vec<LocalVolume>,
     pub(crate) empty_dirs: Vec<LocalVolume>,
+    /// The uptime at which the measurement began. A dead mount can keep the next one from ever ending.
+    pub(crate) measured_ms: Option<u64>,
 }
 
 /// The result of the last periodic measurement.
@@ -77,7 +79,8 @@ impl Volumes {
             let (found, root, storage) = (self.found.clone(), root.clone(), storage.clone());
             Task::start(async move {
                 if let Some(data) = measure_on_thread(root, storage, Vec::new(), PERIODIC_LIMIT).await {
-                    *found.lock().unwrap_or_else(PoisonError::into_inner) = summarize(data);
+                    *found.lock().unwrap_or_else(PoisonError::into_inner) =
+                        DiskUse { measured_ms: Some(now_ms), ..summarize(data) };
                 }
             })
         });

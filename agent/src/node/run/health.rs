@@ -133,6 +133,7 @@ pub fn status(
         cpu_load: seen.usage.cpu_load,
         volumes: seen.disk_use.volumes.clone(),
         empty_dirs: seen.disk_use.empty_dirs.clone(),
+        volumes_age_ms: seen.disk_use.measured_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
         stages: memory.timeline.stages().to_vec(),
     }
 }

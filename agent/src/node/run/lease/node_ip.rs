@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_k3s_that_stays_on_wi_fi_gets_a_warning() {
-        let (root, node) = (crate::testing::scratch(), crate::testing::Cluster::name(4));
+        let (root, node) = (scratch(), Cluster::name(4));
         let warns = |preferred: [u8; 4]| describe_wireless(&root, preferred.into(), &node).is_some();
         root.publish(CONFIG, b"node-ip: \"127.0.0.1\"\n").unwrap();
         assert!(!warns([10, 99, 0, 14]), "a VPN has only changed the route");

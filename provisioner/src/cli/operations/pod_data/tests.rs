@@ -58,7 +58,12 @@ fn facts() -> PodFacts {
         pod("logs-x", "DaemonSet", json!({"hostPath": {"path": "/var/lib/rook/mon"}})),
     ];
     let old = vec![LocalVolume { claim: "shop/old".into(), bytes: 3 << 30, is_partial: false }];
-    let last = Some(ReportedPodData { reported_unix_ms: 0, volumes: old, empty_dirs: Vec::new() });
+    let last = Some(ReportedPodData {
+        age_ms: Some(5_400_000),
+        reported_unix_ms: 0,
+        volumes: old,
+        empty_dirs: Vec::new(),
+    });
     let node =
         NodeFacts { name: "w".parse().unwrap(), data: Ok(PodData { places, is_partial: false }), last };
     PodFacts { nodes: vec![node], objects: Ok(Objects { pods, volumes }), now_unix_ms: 180_000 }
@@ -114,7 +119,7 @@ fn a_node_that_cannot_tell_has_unknown_contents() {
         }
         let text = facts.describe_loss(Loss::Erased);
         assert!(
-            text.contains("3 min ago, measured up to 10 min before that:\n  shop/old  3.0 GiB\n"),
+            text.contains("3 min ago, measured up to 90 min before that:\n  shop/old  3.0 GiB\n"),
             "{text}"
         );
         assert!(

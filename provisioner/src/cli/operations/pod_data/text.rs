@@ -186,7 +186,8 @@ impl PodFacts {
         let text = format!("The pod data on {name} is unknown: {why}.\n");
         let Some(last) = &node.last else { return text };
         let age = print::ago(self.now_unix_ms, last.reported_unix_ms);
-        let heading = format!("It last reported this {age}, measured up to 10 min before that:");
+        let minutes = last.age_ms.map_or(10, |ms| ms.div_ceil(60_000));
+        let heading = format!("It last reported this {age}, measured up to {minutes} min before that:");
         let volumes = last.volumes.iter().filter(|_| !only_empty_dirs).map(row);
         let stays = |it: &LocalVolume| self.pods(node).any(|pod| pod.name == it.claim && !pod.is_drained);
         let empty_dirs = last.empty_dirs.iter().filter(|it| !(only_empty_dirs && stays(it)));
