@@ -68,6 +68,7 @@ codes! {
     InstallFailed = "install-failed", Blocking;
     InstallWaits = "install-waits", Blocking;
     ChangeWaits = "change-waits", Progress;
+    OtherKey = "other-key", Blocking;
     Silent = "silent", Blocking;
     Unseen = "unseen", Blocking;
     Starting = "starting", Progress;

@@ -101,6 +101,10 @@ fn check_redundancy(status: &ClusterStatus) -> Option<Condition> {
         ));
         return Some(condition.with_hint("power on any servers that are off, and wait a minute"));
     }
+    if missing.iter().any(|server| server.conditions.has(ConditionCode::OtherKey)) {
+        let message = format!("this host can confirm only that {count}");
+        return Some(ConditionCode::RedundancyLost.because(message));
+    }
     let risk = if healthy == quorum { "; another failure stops the cluster" } else { "" };
     // A server in any other state is on its way, or has a hint of its own.
     let silent = missing.iter().find(|server| server.is_silent() && server.activity.is_none());

@@ -32,6 +32,8 @@ pub(crate) const ROUNDS: &[Duration] =
     &[Duration::from_millis(250), Duration::from_millis(500), Duration::from_millis(1500)];
 /// How long to wait for an answer over TLS. The agent has it ready.
 pub(crate) const FULL: Duration = Duration::from_secs(3);
+/// The same for a node that is probably off.
+const SECOND_CHANCE: Duration = Duration::from_millis(500);
 
 pub(crate) fn status(
     credential: &Credential,
@@ -41,8 +43,13 @@ pub(crate) fn status(
 ) -> anyhow::Result<ClusterStatus> {
     let runtime = new_runtime()?;
     let briefs = runtime.block_on(ask(credential, roster, rounds))?;
-    let statuses = runtime.block_on(ask_all(credential, roster, to_ask(roster, &briefs, full)))?;
-    Ok(assemble(credential, roster, &briefs, &statuses))
+    let mut answers = FullAnswers::default();
+    runtime.block_on(answers.ask(credential, roster, to_ask(roster, &briefs, full), FULL))?;
+    // A node with a wrong clock ignores the question above, but TLS needs no clock.
+    let silent = roster.nodes.iter().filter(|node| !briefs.contains_key(node.name.as_str()));
+    let silent = silent.filter_map(|node| Some((node, (node.address?, PORT).into())));
+    runtime.block_on(answers.ask(credential, roster, silent.collect(), SECOND_CHANCE))?;
+    Ok(assemble(credential, roster, &briefs, &answers))
 }
 
 /// One node's answer to `path` over TLS, at any address on the LAN. `None` if it does not answer.
@@ -182,19 +189,38 @@ fn to_ask<'a>(roster: &'a Roster, briefs: &Briefs, full: bool) -> Vec<(&'a Membe
     needed.filter_map(|member| Some((member, briefs.get(member.name.as_str())?.1))).collect()
 }
 
-/// Asks these nodes for their whole status, over TLS.
-async fn ask_all(
-    credential: &Credential,
-    roster: &Roster,
-    nodes: Vec<(&Member, SocketAddr)>,
-) -> anyhow::Result<BTreeMap<String, Status>> {
-    let members = members(roster);
-    let answers = ask_each(credential, nodes.into_iter(), "/status")?.join_all().await;
-    let status = |(name, answer): (String, AgentResponse)| {
-        let status = verify_status(credential, members.get(name.as_str())?, &answer.ok()?)?;
-        Some((name, status))
-    };
-    Ok(answers.into_iter().filter_map(status).collect())
+/// What nodes have answered over TLS, by their names.
+#[derive(Default)]
+struct FullAnswers {
+    statuses: BTreeMap<String, Status>,
+    /// An agent answers at their address, but not with the key in the roster.
+    other_keys: BTreeSet<String>,
+}
+
+impl FullAnswers {
+    /// Asks these nodes for their whole status.
+    async fn ask(
+        &mut self,
+        credential: &Credential,
+        roster: &Roster,
+        nodes: Vec<(&Member, SocketAddr)>,
+        limit: Duration,
+    ) -> anyhow::Result<()> {
+        if nodes.is_empty() {
+            return Ok(());
+        }
+        let members = members(roster);
+        for (name, answer) in ask_each(credential, nodes.into_iter(), "/status", limit)?.join_all().await {
+            match (answer, members.get(name.as_str())) {
+                (Ok(response), Some(member)) => {
+                    self.statuses.extend(verify_status(credential, member, &response).map(|it| (name, it)));
+                }
+                (Err(RequestError::NotThePeer { .. }), _) => drop(self.other_keys.insert(name)),
+                (Ok(_) | Err(_), _) => {}
+            }
+        }
+        Ok(())
+    }
 }
 
 /// The status in a node's answer to `GET /status`, if that node has signed it.
@@ -211,13 +237,14 @@ fn ask_each<'a>(
     credential: &Credential,
     nodes: impl Iterator<Item = (&'a Member, SocketAddr)>,
     path: &'static str,
+    limit: Duration,
 ) -> anyhow::Result<JoinSet<(String, AgentResponse)>> {
     let identity = Identity::operator(credential.trust.cluster, &credential.key)?;
     let mut asked = JoinSet::new();
     for (member, at) in nodes {
         let mut http = http(&identity, credential, member, at)?;
         let name = member.name.to_string();
-        asked.spawn(async move { (name, http.get(path, FULL).await) });
+        asked.spawn(async move { (name, http.get(path, limit).await) });
     }
     Ok(asked)
 }
@@ -231,7 +258,7 @@ pub(crate) fn get_first(
 ) -> anyhow::Result<Result<Response, Vec<(String, AgentResponse)>>> {
     new_runtime()?.block_on(async {
         let nodes = members.iter().filter_map(|member| Some((*member, (member.address?, PORT).into())));
-        let mut asked = ask_each(credential, nodes, path)?;
+        let mut asked = ask_each(credential, nodes, path, FULL)?;
         let mut others = Vec::new();
         while let Some(answered) = asked.join_next().await {
             match answered? {

@@ -50,8 +50,7 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(common: &Common) -> Result<Self, Failure> {
         let credential = Credential::load(common)?;
-        let default = || format!("127.0.0.1:{}", muster_protocol::beacon::PORT);
-        let server = common.server.clone().or_else(|| credential.server()).unwrap_or_else(default);
+        let server = choose_server(common, &credential);
         let at = resolve(&server)?;
         let identity = Identity::operator(credential.trust.cluster, &credential.key)?;
         let delegation = credential.roster().map_or(0, |roster| roster.version.delegation);
@@ -216,6 +215,12 @@ impl Client {
             self.credential.remember_roster(&response.body);
         }
     }
+}
+
+/// The address at which this host expects the provisioner.
+pub(crate) fn choose_server(common: &Common, credential: &Credential) -> String {
+    let default = || format!("127.0.0.1:{}", muster_protocol::beacon::PORT);
+    common.server.clone().or_else(|| credential.server()).unwrap_or_else(default)
 }
 
 pub(crate) fn find_machine<'a>(all: &'a [MachinePart], name: &NodeName) -> Result<&'a MachinePart, Failure> {

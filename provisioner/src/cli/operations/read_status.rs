@@ -111,6 +111,7 @@ pub(crate) fn or_from_lan(
     timeouts: &Timeouts,
 ) -> Result<ClusterStatus, Failure> {
     let credential = Credential::load(common)?;
+    let is_unreachable = matches!(&provisioner, Some(Err(failure)) if failure.is_transient());
     let roster = match provisioner {
         Some(Ok(mut status)) => {
             // A provisioner up to release 0.2.0 sends no conditions.
@@ -144,6 +145,12 @@ pub(crate) fn or_from_lan(
         status.complete(last);
     }
     status.cluster.conditions = derive_cluster_conditions(&status);
+    if is_unreachable {
+        let message =
+            format!("the provisioner at {} does not answer", provisioner::choose_server(common, &credential));
+        let hint = "if it has a new address, add --server ADDRESS once";
+        status.cluster.conditions.add(ConditionCode::ProvisionerUnreachable.because(message).with_hint(hint));
+    }
     if !status.is_silent() {
         credential.remember_status(&status);
     }

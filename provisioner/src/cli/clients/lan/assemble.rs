@@ -1,6 +1,6 @@
 //! Makes the cluster's status from the answers of the agents.
 
-use super::Briefs;
+use super::{Briefs, FullAnswers};
 use crate::api::status::{
     API_VERSION, ClusterPart, ClusterStatus, EtcdPart, MachinePart, MachineState, StatusSource, Versions,
     stand_ins,
@@ -23,7 +23,7 @@ pub(super) fn assemble(
     credential: &Credential,
     roster: &Roster,
     briefs: &Briefs,
-    statuses: &BTreeMap<String, Status>,
+    FullAnswers { statuses, other_keys }: &FullAnswers,
 ) -> ClusterStatus {
     let mut machines = Vec::new();
     let quorum_is_lost = quorum_is_lost(roster, statuses);
@@ -47,7 +47,12 @@ pub(super) fn assemble(
             },
         };
         let mut observed = Conditions::default();
-        if part.is_silent() {
+        if part.is_silent() && other_keys.contains(&name) {
+            let message =
+                "its address answers with another key, so this host's list of nodes may be outdated";
+            let hint = "muster status --server ADDRESS gets the current list from the provisioner";
+            observed.add(ConditionCode::OtherKey.because(message).with_hint(hint));
+        } else if part.is_silent() {
             let condition = ConditionCode::Silent.because("did not answer on the LAN");
             observed.add(condition.with_hint("check its power and cable"));
         }

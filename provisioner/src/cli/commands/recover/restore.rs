@@ -109,6 +109,7 @@ hint: if it is broken, move that directory away and run this again",
 
 next:
 {}  muster serve        (first correct `interface` in cluster.toml, if it has another name here)
+  muster status --server ADDRESS        (on each other operator's host, if this host has a new address)
 ",
         state.path().display(),
         folder.display(),

@@ -135,6 +135,10 @@ fn describe_teardown(name: &str, plan: &TeardownPlan, abandon: bool) -> Terms {
         "These disks of earlier installs are not erased, and may keep secrets:",
         &plan.former_disks,
     ));
+    if !plan.former_disks.is_empty() && plan.phase.is_none() {
+        terms.explain("Such a machine takes its old address whenever it starts. To prevent that, turn it on before you destroy \
+            the cluster, and run the `muster node erase` that muster status then shows.");
+    }
     if abandon {
         terms.explain("Machines that are unreachable or fail are abandoned with the cluster's secrets.");
     }
