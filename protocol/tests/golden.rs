@@ -395,3 +395,24 @@ fn jobs_for_kubernetes_manifests_and_their_ledger_are_read() {
     let workloads = Some(WorkloadReport { job: 3, outcome: Some(Ok(ledger)) });
     growing("0.4.0/sync-request-workloads", 1, &SyncRequest { workloads, ..sync_request() });
 }
+
+#[test]
+fn sicknesses_and_their_repairs_are_read() {
+    let drain = Action::Drain { node: manifest().node, force: false, skips_stuck_pods: true };
+    let bound = [Action::Defragment, drain].map(|action| Command {
+        action,
+        boot: Some(status().boot),
+        ..commands().remove(0)
+    });
+    growing("0.5.0/commands-bound", 1, &bound);
+    let reply = SyncReply { unconfirmed_clock: sync_reply().clock, ..SyncReply::default() };
+    growing("0.5.0/sync-reply-unconfirmed-clock", 1, &reply);
+    let mut request = sync_request();
+    request.status.volumes_age_ms = Some(60_000);
+    request.status.evidence.health.watchdog = Some(false);
+    let report = request.server.as_mut().unwrap();
+    report.own.as_mut().unwrap().is_full = true;
+    report.nodes[0].pressures.push("DiskPressure".into());
+    report.nodes[0].not_ready_reason = Some("PLEG is not healthy".into());
+    growing("0.5.0/sync-request-sick", 1, &request);
+}

@@ -163,6 +163,15 @@ mod tests {
     }
 
     #[test]
+    fn a_full_disk_neither_fails_nor_passes_a_system() {
+        let full = Look { lacks_space: true, ..UNREADY };
+        assert_eq!(
+            verdicts([(1, full), (5000, full), (5001, READY), (5011, READY)]),
+            [Wait, Wait, Wait, Confirm]
+        );
+    }
+
+    #[test]
     fn a_server_whose_etcd_does_not_run_rolls_back_also_without_a_quorum() {
         for others in [Others::Struggle, Others::Silent] {
             let broken = Look { others, is_etcd_down: true, ..UNREADY };

@@ -83,6 +83,7 @@ fn the_trials_of_settings_are_read() {
     let trials =
         SettingsTrials { trials: [after(Outage::Confirmed), None, after(Outage::Possible)], ..trials };
     growing("0.4.0/settings-trials-outage", 1, &trials);
+    growing("0.5.0/settings-trial-sick", 1, &SettingsTrial { was_sick: true, ..trial.clone() });
     growing("0.4.0/settings-trial-amended", 1, &SettingsTrial { follows_unproven: true, ..trial });
 }
 

@@ -276,6 +276,12 @@ mod tests {
     }
 
     #[test]
+    fn the_heading_counts_the_nodes_that_run_no_pods() {
+        assert_eq!(summarize_health(&cluster_of("ready ready joining", 3)), "up");
+        assert_eq!(summarize_health(&cluster_of("ready degraded silent", 3)), "up; 2 of 3 nodes not ready");
+    }
+
+    #[test]
     fn exactly_one_reporting_server_must_hold_the_virtual_ip() {
         let mut status = cluster_of("silent ready ready", 3);
         status.cluster.vip = Some("10.77.0.10".into());

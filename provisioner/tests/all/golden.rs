@@ -7,7 +7,7 @@ use crate::samples::*;
 use files::growing;
 use muster::api::admission::WindowRow;
 use muster::api::artifacts::{ArtifactFile, ArtifactKind, ArtifactRow};
-use muster::api::erase::EraseTarget;
+use muster::api::erase::{EraseState, EraseTarget, ErasureRow};
 use muster::api::history::{EventRow, StageRow};
 use muster::api::recipe::{Kernel, Recipe};
 use muster::api::recovery::RestoreOrder;
@@ -110,6 +110,12 @@ fn the_record_of_the_cluster_is_read_with_and_without_new_fields() {
     let pauses = Pauses { rollouts, skipped: [node()].into(), unproven: Some(node()) };
     let paused = Record { stops: [("data".parse().unwrap(), stop)].into(), pauses, ..record(up(), None) };
     growing("0.4.0/membership-paused", paused.level(), &paused);
+    let mut defragmenting = paused;
+    for stop in defragmenting.stops.values_mut() {
+        stop.reason = Disruption::Defragmentation;
+        stop.command = Some((number(21), Action::Defragment));
+    }
+    growing("0.5.0/membership-defragmenting", defragmenting.level(), &defragmenting);
 }
 
 #[test]
@@ -194,6 +200,11 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
     growing("0.1.0/row-command", 1, &commands().into_iter().map(row).collect::<Vec<_>>());
     let changes: Vec<CommandRow> = commands_for_changes().into_iter().map(row).collect();
     growing("0.1.0/row-command-changes", 1, &changes);
+    growing(
+        "0.5.0/row-command-boot",
+        1,
+        &CommandRow { boot: Some(InstanceId([4; 8])), ..row(commands().remove(0)) },
+    );
     let applied = AppliedRow { text: "[cluster]\n".into(), at_unix_ms: 5, by: Some(print) };
     growing("0.1.0/row-applied", 1, &applied);
     growing("0.4.0/row-earlier-configs", 1, &vec![applied.text]);
@@ -315,6 +326,13 @@ fn the_row_of_a_teardown_is_read_with_and_without_new_fields() {
     let key = node_key().public().fingerprint();
     let erase =
         EraseTarget { node: order().node, key, install: number(9), disk: inventory().disks.remove(0) };
+    let erasure = ErasureRow {
+        target: erase.clone(),
+        state: EraseState::Ordered,
+        reboot_fence: Some(number(21)),
+        reboot_from: Some(InstanceId([4; 8])),
+    };
+    growing("0.5.0/row-erasure-boot", 1, &erasure);
     let impossible = TeardownWork::Impossible { disk: "disk S1".into(), reason: "it is missing".into() };
     let jobs =
         [TeardownWork::Erase(erase.into()), TeardownWork::Restore, impossible].map(|work| TeardownJob {

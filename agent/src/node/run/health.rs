@@ -4,6 +4,7 @@ use crate::net::arp;
 use crate::node::boot_info::MachineInfo;
 use crate::node::k3s::certificates;
 use crate::node::k3s::gate::local::LocalState;
+use crate::node::run::problems::Topic;
 use crate::node::run::round::{Memory, Seen};
 use crate::node::run::sickness::Symptoms;
 use muster_protocol::capability::Capabilities;
@@ -81,6 +82,8 @@ pub fn status(
         is_node_missing: seen.is_node_missing,
     };
     conditions.extend(memory.sickness.diagnose(&symptoms, now_ms));
+    let sickness = conditions.iter().find(|it| it.is_sickness());
+    memory.problems.update(Topic::Sickness, sickness.map(|it| it.message.clone()));
     let state = decide_state(&conditions, memory.was_ready);
     conditions.extend(memory.problems.to_conditions(state == State::Ready, local.saved.started));
     let address = manifest.network.address.map(|cidr| cidr.address);

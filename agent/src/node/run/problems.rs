@@ -35,6 +35,7 @@ words!(
         SealedToken = "sealed token",
         Settings = "settings",
         Shm = "shm",
+        Sickness = "sickness",
         Slot = "slot",
         Snapshot = "snapshot",
         State = "state",
@@ -99,8 +100,8 @@ impl Topic {
             Self::Version => UnlessReady(Code::ClusterWaits),
             Self::Provisioner if has_started_k3s => UnlessReady(Code::ProvisionerUnreachable),
             Self::Provisioner => UnlessReady(Code::NeedsProvisioner),
-            // A disk that refuses these files has a condition of its own, and so have failed settings.
-            Self::ClockFile | Self::Reserve | Self::Settings => LogOnly,
+            // A disk that refuses these files has a condition of its own, and so have failed settings and sicknesses.
+            Self::ClockFile | Self::Reserve | Self::Settings | Self::Sickness => LogOnly,
         }
     }
 }

@@ -107,14 +107,14 @@ impl SicknessWatch {
             let why = complaint.filter(|_| unready_ms >= patience_ms)?;
             ConditionCode::KubeletUnhealthy
                 .because(format!("the kubelet is not ready: {why}"))
-                .with_hint(format!("{logs} shows more; {reboot}"))
+                .with_hint(format!("read {logs}; then run {reboot}"))
         })
     }
 }
 
 fn check_disk(name: &NodeName, disk: SystemDiskSeen) -> Conditions {
     let check = format!(
-        "muster node logs {name} --unit kernel shows why; muster node reboot {name} checks the file system"
+        "read muster node logs {name} --unit kernel; then muster node reboot {name} checks the file system"
     );
     let mut found = Conditions::default();
     if let Some(fault) = disk.fault {

@@ -233,7 +233,10 @@ fn a_server_that_fails_while_another_returns_is_named() {
 #[test]
 fn what_will_stop_a_running_node_is_posted_once_and_so_is_its_end() {
     use ConditionCode::*;
-    for code in [CertificatesExpire, OsOutdated, Cloned, SystemDiskFull] {
+    for code in [CertificatesExpire, OsOutdated, Cloned, SystemDiskFull, AddressConflict, NicReset]
+        .into_iter()
+        .chain(ConditionCode::SICKNESSES)
+    {
         let mut site = Site::new();
         let condition = Some(code.because("soon").with_hint("act"));
         site.condition.clone_from(&condition);

@@ -4,7 +4,9 @@ use super::cluster::Servers;
 use super::replace::ask;
 use super::sim::World;
 use crate::api::node::ActOnNode;
-use crate::api::node::NodeAction::{Cancel, CutPower, Reboot, Reinstall, Remove, ShutDown, Uncordon};
+use crate::api::node::NodeAction::{
+    Cancel, CutPower, Defragment, Reboot, Reinstall, Remove, ShutDown, Uncordon,
+};
 use crate::cluster::controller::Request;
 use crate::cluster::phases::{UpgradePhase, Work};
 use crate::cluster::record::Change;
@@ -247,4 +249,34 @@ fn dismissed_restarts_stay_hidden_until_the_next_one() {
     assert!(!warns(&mut servers, 1));
     servers.world.pass(7 * 86_400_000);
     assert!(warns(&mut servers, 1), "after a week, this must be a new one");
+}
+
+#[test]
+fn a_defragmentation_takes_the_same_permit_as_a_reboot() {
+    let mut servers = Servers::new();
+    all_are_well(&mut servers);
+    servers.order("s2", &ask(Defragment)).unwrap();
+    for action in [Defragment, Reboot] {
+        let told = servers.order("s3", &ask(action)).unwrap_err().to_string();
+        assert!(told.contains("s2"), "{told}");
+    }
+}
+
+#[test]
+fn a_command_stays_bound_to_one_boot_and_comes_with_the_time_of_an_unconfirmed_clock() {
+    let (mut servers, worker) = Servers::with_worker();
+    servers.order("w", &ask(ShutDown)).unwrap();
+    let mut world = servers.world;
+    world.now.clock = false;
+    let mut request = worker.request("w", 100);
+    request.clock_nonce = Some([7; 16]);
+    let reply = world.sync(&worker, &request);
+    assert_eq!(world.verified(&reply.commands[0]).boot, Some(request.status.boot));
+    assert!(reply.clock.is_none());
+    assert_eq!(world.verified(&reply.unconfirmed_clock.unwrap()).unix_ms, world.now.unix_ms);
+
+    let mut world = world.restart();
+    request.status.boot = InstanceId([99; 8]);
+    let again = world.sync(&worker, &request).commands;
+    assert!(again.iter().all(|command| world.verified(command) == world.verified(&reply.commands[0])));
 }

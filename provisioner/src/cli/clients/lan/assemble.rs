@@ -135,10 +135,19 @@ mod tests {
             verify_answer(&credential, &members(&roster), &[NONCE], &answer("one", &key(1), NONCE)).unwrap();
         let from = SocketAddr::from(([10, 77, 0, 11], PORT));
         let briefs = Briefs::from([("one".to_string(), (brief, from))]);
-        let status = assemble(&credential, &roster, &briefs, &BTreeMap::new());
+        let status = assemble(&credential, &roster, &briefs, &FullAnswers::default());
         let states: Vec<_> = status.machines.iter().map(|machine| machine.state.to_string()).collect();
         assert_eq!(states, ["ready", "silent"], "sorted by name");
         assert_eq!(status.source, StatusSource::Lan);
+    }
+
+    #[test]
+    fn a_node_that_answers_with_another_key_is_not_called_dead() {
+        let (credential, roster) = world();
+        let answers = FullAnswers { other_keys: ["one".into()].into(), ..FullAnswers::default() };
+        let machines = assemble(&credential, &roster, &Briefs::new(), &answers).machines;
+        let codes = machines.iter().flat_map(|it| it.conditions.iter()).map(Condition::known_code);
+        assert_eq!(Vec::from_iter(codes), [ConditionCode::OtherKey, ConditionCode::Silent]);
     }
 
     #[test]
@@ -155,8 +164,9 @@ mod tests {
                 status.evidence.no_quorum_ms = *no_quorum_ms;
                 (name.to_string(), status)
             };
-            let statuses = answers.iter().map(status).collect();
-            let status = assemble(&credential, &roster, &Briefs::new(), &statuses);
+            let answers =
+                FullAnswers { statuses: answers.iter().map(status).collect(), ..FullAnswers::default() };
+            let status = assemble(&credential, &roster, &Briefs::new(), &answers);
             status.machines.into_iter().flat_map(|machine| machine.reasons).collect::<Vec<_>>().join("\n")
         };
         assert!(reasons(&[("one", Some(300_000))]).contains("run muster-agent recover"));
@@ -179,7 +189,7 @@ mod tests {
             let brief = verify_answer(&credential, &members(&roster), &[NONCE], &bytes).unwrap();
             (name.to_string(), (brief, SocketAddr::from(([10, 77, 0, 11], PORT))))
         });
-        let status = assemble(&credential, &roster, &Briefs::from(briefs), &BTreeMap::new());
+        let status = assemble(&credential, &roster, &Briefs::from(briefs), &FullAnswers::default());
         assert_eq!(status.stand_ins, ["kata: stand-in"], "the same text of two nodes is one line");
         assert!(status.machines.iter().all(|machine| machine.stand_ins == ["kata: stand-in"]));
     }

@@ -229,7 +229,10 @@ mod tests {
             });
         }
         let text = Vec::from_iter(format_status(&status).split_whitespace()).join(" ");
-        assert!(text.contains("up, with warnings 2 of 3 servers are healthy"), "{text}");
+        assert!(
+            text.contains("up, with warnings; 1 of 2 nodes not ready 2 of 3 servers are healthy"),
+            "{text}"
+        );
         assert!(text.ends_with("pc-1a2b3c4d 7 voter healthy pc-2-1a2b3c4d 7 voter silent"), "{text}");
         status.cluster.conditions.add(ConditionCode::ClusterStopped.because("off"));
         assert!(format_status(&status).contains("): stopped\n"));
