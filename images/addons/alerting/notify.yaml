@@ -21,6 +21,9 @@ inhibit_rules:
   - source_matchers: [alertname="NodeNotReady"]
     target_matchers: [alertname=~"MusterNodeNotReady|MusterAgentSilent"]
     equal: [node]
+  - source_matchers: [alertname="MusterNodeSick"]
+    target_matchers: [alertname="MusterNodeNotReady"]
+    equal: [node]
 
 receivers:
   - name: nobody

@@ -33,6 +33,7 @@ sources:
     metrics:
       up: []
       muster_node_ready: []
+      muster_node_condition: [code, level]
       muster_etcd_voter: []
       muster_etcd_has_leader: []
       muster_clock_offset_seconds: []
@@ -154,6 +155,16 @@ cases:
     fires: 22m
     summary: Node mini-pc-1 has not been ready for 15 minutes
     resolved: 30m
+
+  - alert: MusterNodeSick
+    series:
+      - muster_node_condition{code="clock",level="warning"} 1x30
+      - muster_node_condition{code="runtime-hung",level="blocking"} _x5 1x9 stale
+    silent: [4m, 6m]
+    fires: 9m
+    labels: {node: mini-pc-1, code: runtime-hung}
+    summary: Node mini-pc-1 has the condition runtime-hung
+    resolved: 25m
 
   - alert: MusterAgentSilent
     series:

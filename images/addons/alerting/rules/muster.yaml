@@ -12,6 +12,18 @@ groups:
           description: The node's own agent reports a fault. Kubernetes may still see the node as ready.
           runbook: Run `muster status` to see the reason.
 
+      - alert: MusterNodeSick
+        expr: |
+          max by (node, code) (muster_node_condition{
+            code=~"system-disk-unusable|etcd-full|k3s-crashing|etcd-failing|runtime-hung|node-deleted|node-pressure|kubelet-unhealthy"
+          })
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.node }} has the condition {{ $labels.code }}
+          description: The machine is up, but cannot run pods. Kubernetes may still see the node as ready.
+          runbook: Run `muster status`. It shows the cause and the repair.
+
       - alert: MusterAgentSilent
         expr: |
           up{job="muster"}
