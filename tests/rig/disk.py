@@ -57,10 +57,13 @@ class Disk:
         self.changes: Counter[int] = Counter()  # by MiB
         self.cuts = 0
         self.trap: Trap | None = None
+        self.is_failing = False
 
     def write(self, client: int, at: int, length: int, data: bytes, flags: int) -> None:
         with self.lock:
             self.check_power(client)
+            if self.is_failing:
+                raise OSError(errno.EIO, "the test makes writes fail")
             write = Write(at, length, data, bool(flags & nbdkit.FLAG_FUA), list(self.extents(at, at + length)))
             self.put(at, length, data)
             self.log.append(write)
@@ -129,6 +132,9 @@ class Disk:
 
     def set_trap(self, start: int, end: int, text: str, count: int) -> None:
         self.trap = Trap(start, end, text, count)
+
+    def fail_writes(self, is_failing: bool) -> None:
+        self.is_failing = is_failing
 
     def is_trapped(self) -> bool:
         return self.trap is not None and self.trap.bytes_left <= 0

@@ -1,6 +1,7 @@
 //! Parses `muster status -o json`, as far as tests need it. Every field may be missing: the tests decide whether
 //! that is a fault.
 
+use muster_protocol::condition::Condition;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -26,6 +27,7 @@ pub struct Machine {
     pub state: Option<String>,
     pub step: Option<Step>,
     pub reasons: Vec<String>,
+    pub conditions: Vec<Condition>,
     /// Copied to the report as it is.
     pub evidence: Value,
     pub versions: Value,
@@ -186,6 +188,10 @@ impl Machine {
     /// Whether it waits or warns for this reason.
     pub fn says(&self, what: &str) -> bool {
         self.reasons.iter().any(|reason| reason.contains(what))
+    }
+
+    pub fn find_condition(&self, code: &str) -> Option<&Condition> {
+        self.conditions.iter().find(|condition| condition.code.as_str() == code)
     }
 
     /// Its address without the length of the prefix.

@@ -31,12 +31,15 @@ pub(super) fn setup(inputs: &Inputs) -> Result<Setup> {
     setup.config.machine(MACHINES[0]).insert("mac".into(), setup.declared[0].mac.clone().into());
     setup.config.set("k3s", "registration", format!("vip:{VIP}"));
     setup.config.set("k3s", "move_vip", true);
-    let files = toml::toml! {
+    setup.config.set("node", "network_files", vlan_files());
+    Ok(setup)
+}
+
+pub(super) fn vlan_files() -> toml::Table {
+    toml::toml! {
         "10-muster.network.d/vlan.conf" = "[Network]\nVLAN=storage"
         "20-storage.netdev" = "[NetDev]\nName=storage\nKind=vlan\n[VLAN]\nId=20"
-    };
-    setup.config.set("node", "network_files", files);
-    Ok(setup)
+    }
 }
 
 pub(super) fn run_test(site: &mut Site, seed: u64) -> Result<Passed> {
@@ -93,7 +96,7 @@ fn cut_power(site: &mut Site, port: usize, seed: u64) -> Result<u64> {
 }
 
 /// Waits until only this port has the address, the virtual IP, flannel and the VLAN, and the server is ready.
-fn wait_until_ready_on(site: &mut Site, port: usize) -> Result<()> {
+pub(super) fn wait_until_ready_on(site: &mut Site, port: usize) -> Result<()> {
     site.see("it is ready", AGENT, |_, seen| seen.is_ready())?;
     let script = format!(
         "ip -br address; grep flannel-iface /etc/rancher/k3s/config.yaml | grep eth{port}

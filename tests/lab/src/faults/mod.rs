@@ -16,6 +16,7 @@ mod bystander;
 mod custom_image;
 mod fatal_sysctl;
 mod first_release;
+mod hung_nic;
 mod hung_system;
 mod joins;
 mod late_switch;
@@ -32,6 +33,7 @@ mod real_pod;
 mod rough_boot;
 mod secrets;
 mod shared_host;
+mod sick_node;
 mod spark;
 mod usb_stick;
 
@@ -56,7 +58,7 @@ const STAND_INS: &[&str] = &[
     "hardware: QEMU (TCG) with the SMBIOS strings of a real mini PC, firmware OVMF; the cluster's servers are containers",
     "network: one bridge in network namespaces, dnsmasq as the foreign DHCP server",
     "disks: an NBD server with a volatile cache; a power cut is QEMU killed and unflushed writes kept, torn or lost",
-    "k3s is a stand-in over a real etcd, with upstream Kubernetes only in `real-pod`; Kata is a handful of files",
+    "k3s is a stand-in over a real etcd, with upstream Kubernetes only in `real-pod` and `sick-node`; Kata is a handful of files",
 ];
 
 /// The result of a test that passed.
@@ -89,6 +91,8 @@ words!(
         OrdinaryPc = "ordinary-pc",
         OddHardware = "odd-hardware",
         RealPod = "real-pod",
+        SickNode = "sick-node",
+        HungNic = "hung-nic",
         Bystander = "bystander",
     }
 );
@@ -107,7 +111,10 @@ impl FaultTest {
             return Ok(site);
         }
         site.admit()?;
-        servers::start(&mut site, (self == Self::RealPod).then(real_pod::kubernetes).transpose()?)?;
+        servers::start(
+            &mut site,
+            matches!(self, Self::RealPod | Self::SickNode).then(real_pod::kubernetes).transpose()?,
+        )?;
         Ok(site)
     }
 
@@ -133,6 +140,7 @@ impl FaultTest {
                 spec = spec.with(ORDINARY_PC).with(&[Variant::NoSerialPort]);
                 spec.memory_mib = real_pod::MEMORY_MIB;
             }
+            Self::SickNode => spec = Spec { memory_mib: real_pod::MEMORY_MIB, ..spec.with(ORDINARY_PC) },
             _ => spec = spec.with(ORDINARY_PC),
         }
         Ok(vec![spec])
@@ -150,6 +158,8 @@ impl FaultTest {
             Self::OrdinaryPc => ordinary_pc::run_test(site),
             Self::OddHardware => odd_hardware::run_test(site),
             Self::RealPod => real_pod::run_test(site),
+            Self::SickNode => sick_node::run_test(site),
+            Self::HungNic => hung_nic::run_test(site),
             Self::Bystander => bystander::run_test(site),
             Self::FatalSysctl => fatal_sysctl::run_test(site),
             Self::NodeNetwork => node_network::run_test(site),
@@ -227,6 +237,8 @@ fn setup(asked: &Faults) -> Result<Setup> {
         [FaultTest::OddHardware] => odd_hardware::setup(&asked.inputs)?,
         [FaultTest::Spark] => spark::setup(&asked.inputs)?,
         [FaultTest::LateSwitch] => late_switch::setup(&asked.inputs)?,
+        [FaultTest::HungNic] => hung_nic::setup(&asked.inputs)?,
+        [FaultTest::SickNode] => return sick_node::setup(&asked.inputs),
         [FaultTest::Bystander] => bystander::setup(Setup::of(&asked.inputs, &MACHINES[..1])?),
         [FaultTest::OrdinaryPc | FaultTest::NodeNetwork] => {
             Setup::of(&asked.inputs, &[MACHINES[0], MACHINES[3]])?

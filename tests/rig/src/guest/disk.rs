@@ -86,6 +86,11 @@ impl Disk {
         self.ask(&json!(["set_trap", range.start, range.end, text, bytes]))
     }
 
+    /// Makes every write fail with an I/O error, or ends that.
+    pub fn fail_writes(&self, is_failing: bool) -> Result<()> {
+        self.ask(&json!(["fail_writes", is_failing]))
+    }
+
     pub fn is_trapped(&self) -> Result<bool> {
         self.ask(&json!(["is_trapped"]))
     }
