@@ -28,8 +28,8 @@ fuzz_parsers() {
 }
 
 upgrade_old_releases() {
-    for commit in 1d96fe6c d9ec3ee4 de19932f; do images/lab/old-release.sh "$commit" >/dev/null; done
-    run_scenarios 'kubernetes::old_release|operators'
+    for commit in 1d96fe6c d9ec3ee4 de19932f 5f63e8dc; do images/lab/old-release.sh "$commit" >/dev/null; done
+    run_scenarios 'kubernetes::old_release|operators|sick_disk'
 }
 
 repeat_demo() { for _ in {1..10}; do scripts/demo.sh; done; }
@@ -69,7 +69,7 @@ part k3s-random scripts/k3s-versions.sh cluster::random
 # In QEMU. tests/lab/README.md describes the fault tests.
 part faults scripts/faults.sh
 for fault_test in new-system custom-image nvidia spark fatal-sysctl node-network late-switch first-release usb-stick \
-    shared-host ordinary-pc odd-hardware bystander real-pod own-system; do
+    shared-host ordinary-pc odd-hardware bystander real-pod sick-node hung-nic own-system; do
     part "$fault_test" scripts/faults.sh --only "$fault_test" --folder "target/$fault_test"
 done
 part pulled-cable scripts/pulled-cable.sh

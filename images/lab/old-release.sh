@@ -5,6 +5,7 @@
 #   old-release.sh 1d96fe6c     muster-ARCH  node/  cluster.toml, and for containers: muster-agent  boot-machine
 #   old-release.sh d9ec3ee4     the same as for 1d96fe6c
 #   old-release.sh de19932f     the same as for 1d96fe6c
+#   old-release.sh 5f63e8dc     the same as for 1d96fe6c
 #
 # As root. The images are for x86-64, and have today's Debian packages.
 # shellcheck source=scripts/lib.sh
@@ -12,8 +13,8 @@
 
 commit=${1:-}
 case $commit in
-e636d78 | 1d96fe6c | d9ec3ee4 | de19932f) ;;
-*) die "\`$commit\` is not a release" "old-release.sh e636d78, 1d96fe6c, d9ec3ee4 or de19932f" ;;
+e636d78 | 1d96fe6c | d9ec3ee4 | de19932f | 5f63e8dc) ;;
+*) die "\`$commit\` is not a release" "old-release.sh e636d78, 1d96fe6c, d9ec3ee4, de19932f or 5f63e8dc" ;;
 esac
 out=$cache/release-$commit
 lock "release-$commit"

@@ -47,6 +47,8 @@ mod os_update;
 mod package;
 /// Selects the rows of a scenario.
 mod rows;
+/// Commands and revocations with a full or read-only `/var`.
+mod sick_disk;
 /// `muster cluster destroy`, and the next cluster.
 mod teardown;
 /// `muster up` on a terminal.

@@ -31,6 +31,8 @@ mod pod_data;
 mod restarts;
 /// A rollout of settings that succeeds.
 mod settings;
+/// Full disks and other ordinary troubles. They have a cluster of their own.
+mod troubles;
 /// `muster upgrade`. It has a cluster of its own.
 mod upgrade_command;
 
@@ -69,6 +71,12 @@ fn muster_operates_a_real_kubernetes_cluster() {
     restarts::an_upgrade_keeps_the_application_answering(&cluster);
     settings::an_option_reaches_one_node_at_a_time(&cluster);
     restarts::a_stopped_cluster_stays_off_and_starts_with_its_data(&cluster);
+    // Beside other tests, a node can really be too slow.
+    if rig::is_soak() {
+        for machine in &cluster.containers {
+            assert_eq!(machine.count("agent.log", "sickness: "), 0, "a false alarm on {}", machine.name);
+        }
+    }
 }
 
 fn nodes_have_their_roles(cluster: &Cluster) {
