@@ -157,6 +157,10 @@ pub struct PermitTimers {
     pub(super) worked_at: BTreeMap<NodeName, u64>,
     /// The same for its etcd and API server, whatever its kubelet did.
     pub(super) served_at: BTreeMap<NodeName, u64>,
+    /// When no server's API was last known to work.
+    pub(super) lacked_api_at: Option<u64>,
+    /// When each server's etcd last waited for servers that were silent.
+    pub(super) lacked_peers_at: BTreeMap<NodeName, u64>,
     /// When each [`OrderedStop`] could last be sent.
     pub(super) ordered_at: BTreeMap<NodeName, u64>,
     /// The phase of each node's change, and when it began.

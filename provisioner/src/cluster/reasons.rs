@@ -143,6 +143,7 @@ reasons! {
         DiskBeganCluster => "its disk holds a separate cluster";
 
         // Replace and remove.
+        Outage => "too few servers work, or they have only just returned";
         NoApi => "the Kubernetes API is unavailable on all servers";
         MayStillRun(node: NodeName) => "{node} is not reporting, but may still be running" => "power it off, or wait until it reports";
         NoAgreedLeader => "the servers disagree about etcd's leader";

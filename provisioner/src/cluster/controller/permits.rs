@@ -2,6 +2,7 @@
 
 use super::{Controller, Moment};
 use crate::cluster::disruption::holders::{self, Permit};
+use crate::cluster::disruption::outage::Outage;
 use crate::cluster::disruption::{is_broken, is_stuck, may_begin, may_stop};
 use crate::cluster::permit::{Disruption, TrialTimer};
 use crate::cluster::phases::LeavePhase;
@@ -74,6 +75,8 @@ impl Controller {
 
     /// Call this after every event and request.
     pub(super) fn follow_permits(&mut self, moment: &Moment<'_>) {
+        let outage = self.with_view(moment, |view| Outage::observe(&self.record, view));
+        outage.remember(&mut self.timers, moment.now_ms);
         let Self { record, timers, commands, servers, workers, .. } = self;
         let last_report = |node: &NodeName| servers.get(node).or_else(|| workers.get(node)).map(Arc::as_ref);
         holders::follow_stops(record, timers, commands, moment.now_ms, last_report);

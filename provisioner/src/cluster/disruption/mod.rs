@@ -7,6 +7,8 @@
 mod health;
 /// Who holds a permit, and what ends it.
 pub mod holders;
+/// Whether missing servers explain a failure.
+pub mod outage;
 
 pub use health::{is_broken, is_stuck, measure_phase_ms, stays_down};
 
@@ -39,6 +41,9 @@ pub fn may_begin(
         return Err(Obstacle::Paused);
     }
     check_own(record, view, node, kind)?;
+    if purpose == Purpose::RolloutOrRepair && outage::is_in_outage(record, view, node) {
+        return Err(Wait::Outage.into());
+    }
     let Some(server) = view.server(node.as_str()) else { return Ok(()) };
     let Cluster::Up { identity } = record.cluster else {
         // A command for a machine that is not installed yet would block the joins later.

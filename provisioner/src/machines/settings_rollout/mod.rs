@@ -179,7 +179,11 @@ impl<'a> SettingsRollout<'a> {
         // The operator has given up on a node that these settings may have stopped.
         trial.has_failed |= is_silent && change.is_some_and(|change| change.work.leaves().is_some());
         if has_passed || trial.has_failed != saved.has_failed {
-            let what = if has_passed { "its new settings work" } else { "its new settings have failed" };
+            let what = match (has_passed, report.is_some_and(|it| is_working(&it.evidence))) {
+                (true, true) => "its new settings work",
+                (true, false) => "it keeps its new settings, which have not repaired it",
+                (false, _) => "its new settings have failed",
+            };
             events::note(tx, self.now.unix_ms, name.as_str(), what, None)?;
         }
         if has_passed || is_silent {

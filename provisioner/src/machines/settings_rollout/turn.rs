@@ -101,7 +101,10 @@ pub(super) fn check_turn(node: &RolloutNode<'_>, all: &[RolloutNode<'_>]) -> Res
     let is_stalled = all.iter().any(|other| other.trial.is_some());
     let is_next = |other: &&RolloutNode<'_>| match is_repair {
         true => can_try(other) && !is_stalled,
-        false => can_try(other) || other.is_starting() || other.rank() == 0 && other.status.is_some(),
+        false => {
+            let may_work = other.rank() == 0 || other.permit == Err(Wait::Outage);
+            can_try(other) || other.is_starting() || may_work && other.status.is_some()
+        }
     };
     match others().filter(|other| other.is_behind && other.rank() < node.rank()).find(is_next) {
         Some(other) => Err(RolloutWait::Behind(other.name.clone())),
