@@ -60,7 +60,7 @@ pub fn text(text: &str) -> String {
 }
 
 /// Passwords in URLs: `https://user:password@host`.
-fn urls(line: &str) -> String {
+pub fn urls(line: &str) -> String {
     let mut out = String::new();
     let mut rest = line;
     while let Some((before, after)) = rest.split_once("://") {

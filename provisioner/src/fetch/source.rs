@@ -105,7 +105,7 @@ impl Source {
         let plain = match mirror.as_deref().map(|url| (url, scheme(url))) {
             None => false,
             Some((_, Some(scheme))) if scheme == "http" || scheme == "https" => scheme == "http",
-            Some((url, _)) => return Err(SourceError::NotAMirror { url: url.into() }),
+            Some((url, _)) => return Err(SourceError::NotAMirror { url: without_login(url) }),
         };
         Ok(Self::Web { web: build_web_client(plain)?, mirror })
     }
@@ -117,7 +117,7 @@ impl Source {
 
     pub fn name_of(&self, location: &Location) -> String {
         match self {
-            Self::Web { mirror, .. } => location.url(mirror.as_deref()),
+            Self::Web { mirror, .. } => without_login(&location.url(mirror.as_deref())),
             Self::Folder(folder) => {
                 found(folder, location).unwrap_or_else(|| folder.join(location.name())).display().to_string()
             }
@@ -127,7 +127,7 @@ impl Source {
     /// Opens the file at this byte, or at an earlier one.
     pub fn open(&self, location: &Location, from: u64) -> Result<Opened, SourceError> {
         match self {
-            Self::Web { web, mirror } => get(web, location.url(mirror.as_deref()), from),
+            Self::Web { web, mirror } => get(web, &location.url(mirror.as_deref()), from),
             Self::Folder(folder) => {
                 let path = found(folder, location).ok_or_else(|| {
                     let (folder, name) = (folder.clone(), location.name().into());
@@ -190,8 +190,15 @@ fn found(folder: &Path, location: &Location) -> Option<PathBuf> {
     [location.path(), location.name()].map(|name| folder.join(name)).into_iter().find(|path| path.is_file())
 }
 
-fn get(web: &Web, url: String, from: u64) -> Result<Opened, SourceError> {
-    let response = match web.get(&url, from) {
+/// A URL for messages. It may be invalid, for example because its password has a `/`.
+fn without_login(url: &str) -> String {
+    let Some((before, rest)) = url.rsplit_once('@') else { return url.into() };
+    before.split_once("://").map_or(rest.into(), |(scheme, _)| format!("{scheme}://{rest}"))
+}
+
+fn get(web: &Web, full_url: &str, from: u64) -> Result<Opened, SourceError> {
+    let url = without_login(full_url);
+    let response = match web.get(full_url, from) {
         Ok(response) => response,
         Err(source) => return Err(SourceError::Web { url, source: Box::new(source) }),
     };

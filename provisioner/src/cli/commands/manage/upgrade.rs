@@ -46,7 +46,7 @@ pub(crate) struct UpgradeArgs {
     #[arg(short, long, conflicts_with = "check")]
     yes: bool,
     /// Ask this mirror instead of GitHub and update.k3s.io; it has the same paths
-    #[arg(long, value_name = "URL", env = MIRROR_VARIABLE)]
+    #[arg(long, value_name = "URL", env = MIRROR_VARIABLE, hide_env_values = true)]
     mirror: Option<String>,
     /// Stop waiting for a rollout after this time; it continues: 90m, 4h [default: 40m for each node]
     #[arg(long, value_name = "TIME", conflicts_with = "check", value_parser = duration::parse_wait)]

@@ -29,7 +29,7 @@ pub(crate) struct FetchArgs {
     #[arg(long, conflicts_with = "from")]
     list: bool,
     /// A mirror to download from instead of GitHub, with the same paths
-    #[arg(long, env = MIRROR_VARIABLE, value_name = "URL")]
+    #[arg(long, env = MIRROR_VARIABLE, hide_env_values = true, value_name = "URL")]
     mirror: Option<String>,
 }
 

@@ -7,6 +7,7 @@ use crate::api::change::ChangeKind;
 use crate::api::os_update::ApplySystem;
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
+use crate::bundle::redact;
 use crate::cli::clients::credential;
 use crate::cli::clients::provisioner::Client;
 use crate::cli::operations::image_build::check_fresh_build;
@@ -53,9 +54,9 @@ pub(super) fn survey_releases(
     })
 }
 
-/// The hints are left out, because they name options of `muster fetch`.
+/// The hints are left out, because they name options of `muster fetch`. So are logins, because a chat may get this text.
 fn to_known<T>(result: anyhow::Result<T>) -> Known<T> {
-    result.map_err(|error| with_causes(error.as_ref()).0)
+    result.map_err(|error| redact::urls(&with_causes(error.as_ref()).0))
 }
 
 pub(super) fn survey_cluster(client: &mut Client, config: &Config) -> Result<Running, Failure> {
