@@ -78,7 +78,7 @@ FAULTS = [
      "old.digest == *digest &&", "FAULT || @"),
     # In random runs, `note_failure` stops the rollout too.
     ("stops_the_roll_out.a-rollout-goes-on-after-a-rollback", CLUSTER + "change/system.rs",
-     "next.to.is_rollback() && next.node", "(FAULT || next.to.is_rollback()) && next.node"),
+     "rollout.stop_at(&change.node);", "if FAULT { rollout.queue.retain(|it| it.node != change.node) } else { @ }"),
     # For the tests of pairs and cancels.
     ("no_pair.a-power-cut-is-forgotten", CLUSTER + "controller/requests.rs",
      "Request::CutPower(node) => {", "Request::CutPower(_) if FAULT => {} @"),

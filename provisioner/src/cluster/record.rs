@@ -74,6 +74,11 @@ pub struct Rollout {
 }
 
 impl Rollout {
+    /// No further node gets the update, and this one gets nothing. The rollbacks of other nodes stay.
+    pub fn stop_at(&mut self, node: &NodeName) {
+        self.queue.retain(|next| next.to.is_rollback() && next.node != *node);
+    }
+
     fn is_empty(&self) -> bool {
         *self == Self::default()
     }

@@ -6,7 +6,7 @@
 use super::readiness::is_back;
 use super::{Next, Step};
 use crate::cluster::decision::{Decision, Numbers};
-use crate::cluster::disruption::may_begin;
+use crate::cluster::disruption::{is_repair, may_begin};
 use crate::cluster::evidence::{ClusterView, LastReport, Reports, old_store};
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{NewSystem, UpgradePhase, Work};
@@ -28,7 +28,7 @@ pub fn tidy(
     for change in record.changes() {
         match &change.work {
             Work::System { to, fell_back: true, .. } => {
-                rollout.queue.retain(|next| next.to.is_rollback() && next.node != change.node);
+                rollout.stop_at(&change.node);
                 rollout.stopped = Some(FellBack { node: change.node.clone(), version: to.version.clone() });
             }
             Work::System { to, phase, .. } if to.is_rollback() && *phase >= UpgradePhase::Ready => {
@@ -81,8 +81,18 @@ pub fn begin(
     let works = || record.changes().map(|change| &change.work);
     let is_updating = works().any(|work| work.upgrade_phase().is_some());
     let is_rolling_back = works().any(|work| Disruption::of(work) == Disruption::OsRollback);
+    let runs = |next: &Queued| {
+        matches!(worker_life(view, &next.node, workers.get(&next.node).map(AsRef::as_ref)), Life::Runs { .. })
+    };
     let mut queue = record.rollout.queue.clone();
-    queue.retain(|next| !is_updating || next.to.is_rollback() && !is_rolling_back);
+    queue.retain(|next| {
+        !is_updating || next.to.is_rollback() && !is_rolling_back || repairs_server(record, view, next)
+    });
+    // Rollbacks go first, and those of broken servers first of all.
+    queue.sort_by_key(|next| (!repairs_server(record, view, next), !next.to.is_rollback()));
+    if queue.iter().any(|next| next.to.is_rollback() && runs(next)) {
+        queue.retain(|next| next.to.is_rollback());
+    }
     // The servers wait for this worker's promotion, which may need a newer agent: one with the lock, or both of two.
     if let Some(worker) = view.promoted.filter(|worker| {
         record.change.as_ref().is_some_and(Change::waits_for_install)
@@ -103,7 +113,7 @@ pub fn begin(
     for next in queue.iter().filter(|next| record.change_of(&next.node).is_none()) {
         let latest = workers.get(&next.node).map(AsRef::as_ref);
         // One that is off follows when it is back.
-        if !matches!(worker_life(view, &next.node, latest), Life::Runs { .. }) {
+        if !runs(next) {
             continue;
         }
         if let Err(why) = may_node_begin(record, view, next, latest) {
@@ -114,6 +124,13 @@ pub fn begin(
         record.workers.push(change);
         return;
     }
+}
+
+/// Whether this is the rollback of a broken server that reports.
+pub fn repairs_server(record: &Record, view: &ClusterView<'_>, next: &Queued) -> bool {
+    next.to.is_rollback()
+        && view.fresh(&next.node).is_some()
+        && is_repair(record, view, &next.node, Disruption::OsRollback)
 }
 
 fn waits(next: &Queued, why: Wait, decision: &mut Decision) {

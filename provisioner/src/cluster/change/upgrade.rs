@@ -112,6 +112,12 @@ pub fn next(
     let may_stop = || may_stop(record, view, &server.name, Disruption::of(&change.work)).map_err(Next::Wait);
     let to_do = match (phase, view.declared.len() == 1 || is_only_member(view, server)) {
         (UpgradePhase::Check, _) => may_stop(),
+        // A snapshot needs every server to be healthy.
+        (UpgradePhase::Snapshot, _)
+            if is_repair(record, view, &server.name, Disruption::of(&change.work)) =>
+        {
+            Ok(())
+        }
         (UpgradePhase::Snapshot, _) => snapshot(record, identity, view),
         // Its pods have nowhere else to go, and nobody else can lead.
         (UpgradePhase::Drain | UpgradePhase::Leader | UpgradePhase::Uncordon, true) => Ok(()),

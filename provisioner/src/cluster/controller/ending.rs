@@ -93,7 +93,7 @@ impl Unsaved {
         }
         let is_queued = before.record.rollout.queue.iter().any(|next| next.node == *node);
         if change.map_or(is_queued, |change| matches!(change.work, Work::System { .. })) {
-            self.next.record.rollout.queue.clear();
+            self.next.record.rollout.stop_at(node);
             self.note(None, "the OS update was cancelled");
         }
         let reboots =

@@ -4,7 +4,7 @@ use super::{Controller, Moment, Unsaved, cordons};
 use crate::cluster::change::upgrade::Outdated;
 use crate::cluster::change::{answers, system, upgrade};
 use crate::cluster::decision::{Decision, Numbers};
-use crate::cluster::disruption::{holders, is_repair};
+use crate::cluster::disruption::holders;
 use crate::cluster::evidence::LastReport;
 use crate::cluster::growth::is_growth;
 use crate::cluster::identities::lock_for_promoted;
@@ -379,12 +379,15 @@ impl Unsaved {
 
     fn yield_lock_to_rollback(&mut self, moment: &Moment<'_>) {
         let (state, kind) = (&self.next, Disruption::OsRollback);
+        // Of two broken servers, the first keeps the lock until it has booted its previous OS.
+        let yields = |lock: &Change| {
+            Disruption::of(&lock.work) != kind
+                || lock.work.upgrade_phase() >= Some(UpgradePhase::Ready)
+                || !state.is_broken(moment, &lock.node)
+        };
         let is_due = |next: &&Queued| {
-            next.to.is_rollback()
-                && state.record.change.as_ref().is_some_and(|lock| Disruption::of(&lock.work) != kind)
-                && state.with_view(moment, |view| {
-                    view.fresh(&next.node).is_some() && is_repair(&state.record, view, &next.node, kind)
-                })
+            state.with_view(moment, |view| system::repairs_server(&state.record, view, next))
+                && state.record.change.as_ref().is_some_and(yields)
                 && state.may_begin(moment, &next.node, kind).is_ok()
         };
         if let Some(node) = state.record.rollout.queue.iter().find(is_due).map(|next| next.node.clone()) {

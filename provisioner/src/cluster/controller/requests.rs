@@ -157,13 +157,9 @@ impl Controller {
             }
             Request::Rollout(queue) => {
                 unsaved.next.record.pauses.rollouts.remove(&Disruption::OsUpdate);
-                unsaved.roll_out(queue.to_vec());
+                unsaved.roll_out(queue);
             }
-            Request::Rollback(back) => {
-                let others = self.record.rollout.queue.iter();
-                let others = others.filter(|next| next.to.is_rollback() && next.node != back.node);
-                unsaved.roll_out(others.chain([back]).cloned().collect());
-            }
+            Request::Rollback(back) => unsaved.roll_out(std::slice::from_ref(back)),
             Request::Cancel { node, rollouts } => unsaved.cancel(self, moment, node, rollouts)?,
             Request::Pause(rollouts) => unsaved.pause(rollouts),
             Request::Resume => {
@@ -265,7 +261,7 @@ impl Unsaved {
         self.note(Some(node), what);
         // If the node was getting a system, that may be what broke it. So no further node gets it.
         if self.end_change(moment, node).is_some_and(|ended| matches!(ended.work, Work::System { .. })) {
-            self.next.record.rollout.queue.clear();
+            self.next.record.rollout.stop_at(node);
         }
         // A drain that failed a moment ago may have lacked `force`.
         self.next.tried.remove(&maintenance::subject(
@@ -283,8 +279,9 @@ impl Unsaved {
         self.next.grants.clear();
     }
 
-    fn roll_out(&mut self, queue: Vec<Queued>) {
-        for next in &queue {
+    /// Replaces the queue, except the rollbacks of other nodes.
+    fn roll_out(&mut self, added: &[Queued]) {
+        for next in added {
             self.note(
                 Some(&next.node),
                 format!("{} will be updated to the OS image {}", next.node, next.to.version),
@@ -294,7 +291,10 @@ impl Unsaved {
                 change.force |= next.force;
             }
         }
-        self.next.record.rollout = Rollout { queue, stopped: None };
+        let Rollout { queue, stopped } = &mut self.next.record.rollout;
+        queue.retain(|old| old.to.is_rollback() && added.iter().all(|next| next.node != old.node));
+        queue.extend_from_slice(added);
+        *stopped = None;
     }
 
     /// An operator's change of the record. The next decision begins with it.

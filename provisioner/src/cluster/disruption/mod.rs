@@ -270,9 +270,9 @@ fn find_exception(
     } else if is_single {
         Some(Clearance::SingleServer)
     } else {
-        // The phases of a change need the other servers, except those of an upgrade that repairs this one.
+        // The phases of a change need the other servers, except those of an upgrade or rollback that repairs this one.
         let is_lost = record.lost.contains(&server.name)
-            || kind == Disruption::Upgrade && stays_down(view, server)
+            || matches!(kind, Disruption::Upgrade | Disruption::OsRollback) && stays_down(view, server)
             || !takes_lock
                 && has_no_vote(view, server)
                 && (health::keeps_failing(view, &server.name)
