@@ -5,6 +5,7 @@
 use super::permit::PermitTimers;
 use super::reasons::{Refusal, Wait};
 use crate::store::rows::Commands;
+use muster_protocol::condition::Condition;
 use muster_protocol::etcd::{ClusterIdentity, EtcdMember, GateRecord, OwnMember, ServerReport};
 use muster_protocol::ids::{InstanceId, NodeName, Number};
 use muster_protocol::keys::Fingerprint;
@@ -52,6 +53,8 @@ pub struct LastReport {
     pub is_former: bool,
     /// The highest fence this node has accepted.
     pub seen_fence: Number,
+    /// The blocking conditions in its status.
+    pub faults: Vec<Condition>,
 }
 
 impl LastReport {

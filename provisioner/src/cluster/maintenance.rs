@@ -264,6 +264,7 @@ mod tests {
             ..ServerReport::blank()
         };
         let latest = LastReport {
+            faults: Vec::new(),
             at_ms: 1000,
             key: Fingerprint([0; 10]),
             boot: muster_protocol::ids::InstanceId([0; 8]),

@@ -230,6 +230,7 @@ reasons! {
         OldKubelet(version: String) => "its Node still shows {version}";
         NodeNotReady => "its Node is not Ready";
         NoNode => "it has no Node";
+        NewFault(message: String) => "it now reports: {message}";
     }
 }
 

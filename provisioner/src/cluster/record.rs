@@ -6,7 +6,7 @@ use super::phases::{NewSystem, UpgradePhase, Work};
 use crate::api::recovery::RestoreOrder;
 use muster_protocol::agent_error::AgentError;
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
-use muster_protocol::ids::{Digest, NodeName, Number};
+use muster_protocol::ids::{Digest, NodeName, Number, Word};
 use muster_protocol::manifest::Versions;
 use muster_protocol::order::PlanId;
 use muster_protocol::wire::{Growing, Wire};
@@ -232,11 +232,22 @@ pub struct Change {
     /// The disk and content that the operator has confirmed for this reinstall.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmed_disk: Option<PlanId>,
+    /// The codes of the node's blocking conditions when its upgrade began.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_faults: Vec<Word>,
 }
 
 impl Change {
     pub fn new(node: NodeName, fence: Number, work: Work) -> Self {
-        Self { node, fence, work, failed: None, force: false, confirmed_disk: None }
+        Self {
+            node,
+            fence,
+            work,
+            failed: None,
+            force: false,
+            confirmed_disk: None,
+            earlier_faults: Vec::new(),
+        }
     }
 
     pub fn goes_on(&mut self, work: Work) {

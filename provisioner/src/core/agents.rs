@@ -472,6 +472,7 @@ fn admitted_sync(
             installation: request.installed.unwrap_or_default(),
             is_former,
             seen_fence: request.seen.fence,
+            faults: request.status.conditions().into_iter().filter(|it| it.is_blocking()).collect(),
         })
     });
     if let Some(failed) = failed_update.filter(|it| !it.suspects.is_empty()) {

@@ -66,6 +66,11 @@ fn the_record_of_the_cluster_is_read_with_and_without_new_fields() {
     let leaves = Work::Replace { phase: ReplacePhase::Leave(LeavePhase::Member), by_itself: false };
     let replaced = Change { failed: Some("no answer".into()), force: true, ..of(leaves) };
     let upgraded = of(Work::Upgrade { phase: UpgradePhase::Switch, to: versions() });
+    growing(
+        "0.5.0/change-earlier-faults",
+        1,
+        &Change { earlier_faults: vec!["gpu-unusable".into()], ..upgraded.clone() },
+    );
     let dropped = LabelsAndTaints {
         node: node(),
         labels: vec![("a".into(), "b".into())],

@@ -4,6 +4,8 @@ use super::Next;
 use crate::cluster::evidence::LastReport;
 use crate::cluster::reachable::Helper;
 use crate::cluster::reasons::{NotBack, Wait};
+use crate::cluster::record::Change;
+use muster_protocol::condition::ConditionCode;
 use muster_protocol::ids::NodeName;
 
 /// Its Node stays Ready for a while after k3s has stopped. The `version` on it is that of the kubelet that runs now.
@@ -30,4 +32,12 @@ pub(super) fn is_back(
         Some(_) => wait(NotBack::NodeNotReady),
         None => wait(NotBack::NoNode),
     }
+}
+
+/// What worked before the upgrade and no longer does, such as Kata or a GPU. New taints wait until the upgrade is over.
+pub(super) fn find_new_fault(change: &Change, latest: &LastReport) -> Option<NotBack> {
+    let mut faults = latest.faults.iter().filter(|it| it.known_code() != ConditionCode::TaintMissing);
+    faults
+        .find(|it| !change.earlier_faults.contains(&it.code))
+        .map(|it| NotBack::NewFault(it.message.clone()))
 }

@@ -4,7 +4,7 @@
 //! One server at a time goes through all of [`UpgradePhase`]. Workers follow when all servers are done, and skip the phases about
 //! etcd. A node that does not come back stops everything after it, until it is ready.
 
-use super::readiness::is_back;
+use super::readiness::{find_new_fault, is_back};
 use super::replace::{drain, leader};
 use super::{Next, Step, advance, join, system};
 use crate::cluster::decision::{Decision, Numbers};
@@ -54,7 +54,7 @@ pub fn begin(
         if record.change.is_none() && is_permitted(record, view, next, decision) {
             // The first phases need every server to be healthy.
             let phase = if needs_repair(next) { UpgradePhase::Fetch } else { UpgradePhase::Check };
-            record.change = Some(start(next, phase, numbers, decision));
+            record.change = Some(start(next, phase, view.reports, numbers, decision));
         }
         return;
     }
@@ -68,7 +68,7 @@ pub fn begin(
     };
     let permitted = outdated.iter().filter(runs).filter(|next| is_permitted(record, view, next, decision));
     for next in permitted.take(workers_at_once.max(1)).collect::<Vec<_>>() {
-        record.workers.push(start(next, UpgradePhase::Check, numbers, decision));
+        record.workers.push(start(next, UpgradePhase::Check, workers, numbers, decision));
     }
 }
 
@@ -83,11 +83,18 @@ fn is_permitted(record: &Record, view: &ClusterView<'_>, next: &Outdated, decisi
     false
 }
 
-fn start(next: &Outdated, phase: UpgradePhase, numbers: &mut Numbers, decision: &mut Decision) -> Change {
+fn start(
+    next: &Outdated,
+    phase: UpgradePhase,
+    reports: &Reports,
+    numbers: &mut Numbers,
+    decision: &mut Decision,
+) -> Change {
     decision.events.push(format!("{} is being upgraded to {}", next.node, releases(&next.to)));
     let change =
         Change::new(next.node.clone(), numbers.number(), Work::Upgrade { phase, to: next.to.clone() });
-    Change { force: next.force, ..change }
+    let faults = reports.get(&next.node).into_iter().flat_map(|latest| &latest.faults);
+    Change { force: next.force, earlier_faults: faults.map(|it| it.code.clone()).collect(), ..change }
 }
 
 /// What a server needs next.
@@ -180,9 +187,9 @@ fn on_node(
         (UpgradePhase::Ready, Work::Upgrade { to, .. }) => {
             // A k3s that somebody built may report another version than the one under which it is registered.
             let version = latest.report.k3s_version.as_ref().unwrap_or(&to.k3s);
-            is_back(node, Some(version), latest, helper, |why| {
-                Wait::Upgraded(node.clone(), to.k3s.clone(), why)
-            })
+            let reason = |why| Wait::Upgraded(node.clone(), to.k3s.clone(), why);
+            is_back(node, Some(version), latest, helper, reason)?;
+            find_new_fault(change, latest).map_or(Ok(()), |why| Err(Next::Wait(reason(why))))
         }
         (UpgradePhase::Ready, Work::System { .. }) => system::is_ready(node, latest, helper),
         (UpgradePhase::Uncordon, _) => {

@@ -213,6 +213,7 @@ pub(crate) fn voter(n: u8) -> ServerReport {
 
 pub(crate) fn latest(n: u8, report: ServerReport) -> LastReport {
     LastReport {
+        faults: Vec::new(),
         at_ms: NOW_MS,
         key: Fingerprint([n; 10]),
         boot: InstanceId([0; 8]),
