@@ -90,7 +90,7 @@ FAULTS = [
     ("no_cancel.an-order-stays", CORE + "ending.rs", "continued.is_none()", "!FAULT && @"),
     ("no_cancel.the-new-key-stays", CORE + "ending.rs", "keys::readmit(", "!FAULT && @"),
     ("no_cancel.an-upgrade-starts-again", CLUSTER + "controller/ending.rs",
-     "self.pause(&[Disruption::Upgrade]);", "if !FAULT { @ }"),
+     "self.pause(&[due, &[Disruption::Upgrade]].concat());", "if !FAULT { @ }"),
     # What the random runs have found.
     ("join_never_starts.found", RULE, "is_off || is_stuck(view, node)", "@ && !FAULT"),
     ("never_becomes_ready.found", RULE, "is_repair && is_stuck(view, node)", "@ && !FAULT"),

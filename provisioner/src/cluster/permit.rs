@@ -145,6 +145,12 @@ pub struct Pauses {
 }
 
 impl Pauses {
+    /// An upgrade brings the declared k3s options, so paused settings hold it, too.
+    pub fn hold(&self, kind: Disruption) -> bool {
+        self.rollouts.contains(&kind)
+            || kind == Disruption::Upgrade && self.rollouts.contains(&Disruption::Settings)
+    }
+
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

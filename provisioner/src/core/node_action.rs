@@ -80,8 +80,10 @@ impl Core {
                 Request::ShutDown { node: name, force, step: &Action::EndVolumeUsers { local } }
             }
             NodeAction::Cancel => {
-                let due = self.sources().list_due(&view)?.into_iter().filter(|(node, _)| node == name);
-                rollouts = due.map(|(_, rollout)| rollout).collect::<Vec<_>>();
+                let due = self.sources().list_due(&view)?;
+                let is_concerned = due.iter().any(|(node, _)| node == name)
+                    || self.cluster.record().upgrade_of(name).is_some();
+                rollouts = Vec::from_iter(due.iter().filter(|_| is_concerned).map(|(_, rollout)| *rollout));
                 Request::Cancel { node: name, rollouts: &rollouts }
             }
         };

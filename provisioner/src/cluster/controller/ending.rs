@@ -79,7 +79,7 @@ impl Unsaved {
         }
     }
 
-    /// Ends whatever this node is going through, and stops its rollout. `rollouts` have yet to reach it.
+    /// Ends whatever this node is going through, and stops its rollout. A pause holds all of `rollouts`.
     pub(super) fn cancel(
         &mut self,
         before: &Controller,
@@ -107,7 +107,10 @@ impl Unsaved {
         match change {
             Some(change) => {
                 if matches!(change.work, Work::Upgrade { .. }) {
-                    self.stop_upgrade(before, moment, change);
+                    // A node that may be switching gets the options of its new version from the rollout of settings.
+                    let is_switching = change.work.upgrade_phase() == Some(UpgradePhase::Switch);
+                    let due = rollouts.iter().filter(|it| !is_switching || **it != Disruption::Settings);
+                    self.stop_upgrade(before, moment, change, &Vec::from_iter(due.copied()));
                 }
                 self.end_change(moment, node);
                 self.note(None, format!("the operation on {node} was cancelled"));
@@ -146,10 +149,16 @@ impl Unsaved {
         self.note(None, "the rollout was paused");
     }
 
-    fn stop_upgrade(&mut self, before: &Controller, moment: &Moment<'_>, change: &Change) {
+    fn stop_upgrade(
+        &mut self,
+        before: &Controller,
+        moment: &Moment<'_>,
+        change: &Change,
+        due: &[Disruption],
+    ) {
         let node = &change.node;
         if before.record.pauses.rollouts.contains(&Disruption::Upgrade) {
-            return self.notes.push(CancelNote::Paused);
+            return self.pause(due);
         }
         if let Some(dead) = before.find_other_failed_server(moment, node) {
             return self.notes.push(CancelNote::ContinuesAfter(dead));
@@ -166,7 +175,7 @@ impl Unsaved {
                 return self.notes.push(CancelNote::Skipped);
             }
         }
-        self.pause(&[Disruption::Upgrade]);
+        self.pause(&[due, &[Disruption::Upgrade]].concat());
     }
 }
 

@@ -34,7 +34,7 @@ pub enum Request<'a> {
     Rollout(&'a [Queued]),
     /// The node goes back to its previous system. No further node gets a new one.
     Rollback(&'a Queued),
-    /// End what the node is going through. If that is nothing, pause the `rollouts` that have yet to reach it.
+    /// End what the node is going through. If that is nothing, pause the `rollouts`: all that are due, if one concerns it.
     Cancel {
         node: &'a NodeName,
         rollouts: &'a [Disruption],

@@ -37,7 +37,7 @@ pub fn may_begin(
     }
     let is_repair = is_repair(record, view, node, kind);
     let is_rollout = purpose != Purpose::OneNode && !is_repair;
-    if record.pauses.rollouts.contains(&kind) && (is_rollout || purpose == Purpose::Rollout) {
+    if record.pauses.hold(kind) && (is_rollout || purpose == Purpose::Rollout) {
         return Err(Obstacle::Paused);
     }
     check_own(record, view, node, kind)?;
