@@ -99,9 +99,7 @@ pub fn note_result(
 ) -> Option<Versions> {
     let stop = record.stops.get_mut(node)?;
     let (_, action) = stop.command.take_if(|(fence, _)| *fence == result.fence)?;
-    let stops_later =
-        matches!(action, Action::Reboot { .. } | Action::SwitchSystem { .. } | Action::ShutDown);
-    if !(stops_later && result.outcome.is_ok()) {
+    if !(stops_later(&action) && result.outcome.is_ok()) {
         stop.within_s = shortest_wait_s(stop);
     }
     timers.ordered_at.remove(node);
@@ -109,6 +107,11 @@ pub fn note_result(
         Action::SwitchVersions { to } if result.outcome.is_ok() => Some(to),
         _ => None,
     }
+}
+
+/// Whether the node answers this command before it stops.
+fn stops_later(action: &Action) -> bool {
+    matches!(action, Action::Reboot { .. } | Action::SwitchSystem { .. } | Action::ShutDown)
 }
 
 /// Saves a stop for each pending command that stops a node, and ends the stops that are over.
@@ -128,7 +131,13 @@ pub fn follow_stops<'a>(
         let boot = waiting.map(|latest| latest.boot).or(before.and_then(|stop| stop.boot));
         let reason =
             before.map(|stop| stop.reason).filter(|it| *it == Disruption::PowerCut).unwrap_or(reason);
-        let command = Some((*fence, row.action.clone()));
+        // What becomes of a second command must not shorten a stop that the node has accepted.
+        let seen_fence = last_report(&row.node).map(|latest| latest.seen_fence);
+        let accepted = before.filter(|stop| {
+            let is_accepted = stop.command.as_ref().is_none_or(|(first, _)| Some(*first) <= seen_fence);
+            is_accepted && stop.boot == boot && stop.within_s == SLOW_STOP_S && stops_later(&row.action)
+        });
+        let command = accepted.map_or(Some((*fence, row.action.clone())), |stop| stop.command.clone());
         record.stops.insert(row.node.clone(), OrderedStop { reason, boot, command, within_s: SLOW_STOP_S });
         timers.ordered_at.insert(row.node.clone(), now_ms);
     }
