@@ -14,7 +14,7 @@ use crate::machines::orders::{self, newest_order};
 use crate::machines::reinstall::{can_install, lost_disk};
 use crate::status::live::SILENT_MS;
 use crate::store::rows::OrderState;
-use crate::store::{StoreError, View};
+use crate::store::{StoreError, View, events};
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{NodeName, Number, Role};
 use std::iter::successors;
@@ -45,6 +45,14 @@ impl Core {
         }
         let view = self.cx.store.view()?;
         let row = machine_row(&view, name)?;
+        let is_unclaimed = newest_order(&view, name)?.is_some_and(|row| row.state == OrderState::Open);
+        if ask.action == NodeAction::Cancel
+            && is_unclaimed
+            && self.cluster.record().change_of(name).is_none()
+            && !ask.dry_run
+        {
+            return self.cancel_install(now, by, name);
+        }
         let needs_node = matches!(
             ask.action,
             NodeAction::Remove
@@ -128,6 +136,20 @@ impl Core {
             let command = step.save(Some(by.key), unsaved)?;
             plan.steps.extend(step.new_config.is_some().then(|| CancelNote::HasOldHardware.to_string()));
             Ok(NodePlan { command: command.map(|fence| fence.to_string()), cancelled_drain, ..plan })
+        })
+    }
+
+    fn cancel_install(
+        &mut self,
+        now: Now,
+        by: OperatorId,
+        name: &NodeName,
+    ) -> Result<NodePlan, OperatorError> {
+        let what = "the order to install it is withdrawn";
+        self.write(now, |step| {
+            orders::withdraw_unclaimed(step.cx, step.tx, name)?;
+            events::note(step.tx, now.unix_ms, name.as_str(), what, Some(by.key))?;
+            Ok(NodePlan { steps: vec![what.into()], ..NodePlan::default() })
         })
     }
 
