@@ -15,7 +15,7 @@ use crate::machines::orders::withdraw_unclaimed;
 use crate::status::live::SILENT_MS;
 use crate::store::rows::{CURRENT, ERASURES, WINDOW, erasure_key};
 use crate::store::teardown::{TeardownJob, TeardownRow};
-use crate::store::{StoreError, events};
+use crate::store::{Read, StoreError, events};
 
 impl Core {
     /// `None` unless the cluster is being destroyed.
@@ -98,7 +98,11 @@ impl Transaction<'_> {
                 jobs.push(job.clone());
                 continue;
             }
+            let mut has_earlier_erase = false;
             if let TeardownWork::Erase(erase) = &target.work {
+                let earlier = self.tx.get(ERASURES, &erasure_key(target.key))?.filter(|_| saved.is_none());
+                has_earlier_erase =
+                    earlier.is_some_and(|row| row.state == EraseState::Ordered && row.target == **erase);
                 let row = ErasureRow {
                     target: *erase.clone(),
                     state: EraseState::Ordered,
@@ -114,6 +118,7 @@ impl Transaction<'_> {
                 is_told: false,
                 is_restored: false,
                 failure: None,
+                has_earlier_erase,
             });
         }
         TeardownRow { phase: TeardownPhase::Running, jobs }.save(self.tx)?;
@@ -129,7 +134,9 @@ impl Transaction<'_> {
         TeardownRow::delete(self.tx)?;
         let mut stopping = Vec::new();
         for TeardownMachine { target, .. } in plan.list_unfinished() {
-            self.tx.delete(ERASURES, &erasure_key(target.key))?;
+            if !row.find_job(target.key).is_some_and(|job| job.has_earlier_erase) {
+                self.tx.delete(ERASURES, &erasure_key(target.key))?;
+            }
             stopping.extend(row.find_job(target.key).filter(|job| job.is_told).map(|_| &target.node));
         }
         drop_cancelled_erasures(self.tx, self.cluster.record())?;

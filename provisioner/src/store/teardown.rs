@@ -26,6 +26,9 @@ pub struct TeardownJob {
     /// An adopted machine has reported that Muster is removed from it.
     pub is_restored: bool,
     pub failure: Option<String>,
+    /// Its erase was ordered before the teardown, so a cancel of the teardown leaves it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_earlier_erase: bool,
 }
 
 impl TeardownRow {

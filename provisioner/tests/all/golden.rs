@@ -341,12 +341,18 @@ fn the_row_of_a_teardown_is_read_with_and_without_new_fields() {
     let impossible = TeardownWork::Impossible { disk: "disk S1".into(), reason: "it is missing".into() };
     let jobs =
         [TeardownWork::Erase(erase.into()), TeardownWork::Restore, impossible].map(|work| TeardownJob {
+            has_earlier_erase: false,
             target: TeardownTarget { node: order().node, key, work },
             fence: number(20),
             is_told: true,
             is_restored: false,
             failure: Some("disk I/O failed".into()),
         });
+    growing(
+        "0.5.0/teardown-job-earlier-erase",
+        1,
+        &TeardownJob { has_earlier_erase: true, ..jobs[1].clone() },
+    );
     growing("0.4.0/row-teardown", 1, &TeardownRow { phase: TeardownPhase::Running, jobs: jobs.into() });
 }
 
