@@ -75,6 +75,8 @@ pub const WEBHOOK_TEST: ItemRoute<(), TestOutcome> = ItemRoute::new(Method::GET,
 
 pub const WITHOUT: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/without");
 pub const ABANDON: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/abandon");
+pub const ABANDON_RESTORABLE: Route<NodeRequest, ()> =
+    Route::new(Method::POST, "/v1/cluster/abandon-restorable");
 pub const RECOVERED: Route<NodeRequest, ()> = Route::new(Method::POST, "/v1/cluster/recovered");
 pub const ETCD_IDS: Route<(), EtcdIds> = Route::new(Method::GET, "/v1/cluster/etcd-ids");
 pub const RESTORE: Route<RestoreOrder, ()> = Route::new(Method::POST, "/v1/cluster/restore");

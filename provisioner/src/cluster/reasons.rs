@@ -297,6 +297,8 @@ reasons! {
         NotAServer(node: NodeName) => "`{node}` is not a declared server";
         AlreadyUp(node: NodeName) => "the cluster already exists, and other servers may still have its data"
             => "muster node reinstall {node} replaces this server; if that is refused, muster status says what is missing";
+        Restorable(worker: NodeName) => "`{worker}` has a snapshot from which the cluster can be restored"
+            => "muster cluster restore --recovery-key FILE; for an empty cluster instead, add --ignore-snapshots";
         StillHasData(node: NodeName) => "`{node}` is still running with its data, so the cluster is not lost" => "muster node explain {node}";
         NotHealthy(node: NodeName) => "etcd on `{node}` is not healthy yet"
             => "wait a minute and try again; muster status says what is missing";

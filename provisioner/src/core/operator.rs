@@ -10,6 +10,7 @@ use crate::api::teardown::{IN_TEARDOWN, TEARDOWN_HINT};
 use crate::cluster::controller::{Event, Request};
 use crate::cluster::phases::Work;
 use crate::cluster::reasons::Refusal;
+use crate::cluster::record::Cluster;
 use crate::cluster::restore;
 use crate::cluster::temporary::is_temporary;
 use crate::config::checked::Os;
@@ -25,7 +26,7 @@ use crate::recovery::freeze::{Frozen, thaw};
 use crate::store::keys::KeyError;
 use crate::store::rows::{FORMER_HARDWARE, FormerHardware, former_hardware_key};
 use crate::store::{Read, StoreError, highest};
-use muster_protocol::ids::{NodeName, Number};
+use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::order::{PlanId, Wipe};
 
@@ -89,7 +90,26 @@ impl Core {
         request: &Request<'_>,
     ) -> Result<Option<Number>, OperatorError> {
         self.not_frozen(now)?;
-        self.write(now, |step| Ok(step.save(Some(by.key), step.cluster.request(&step.moment()?, request)?)?))
+        let keeper = matches!(request, Request::Abandon(_)).then(|| self.find_snapshot_keeper()).flatten();
+        self.write(now, |step| {
+            let unsaved = step.cluster.request(&step.moment()?, request)?;
+            match keeper {
+                Some(worker) => Err(Refusal::Restorable(worker).into()),
+                None => Ok(step.save(Some(by.key), unsaved)?),
+            }
+        })
+    }
+
+    /// A worker with a snapshot of a cluster of several servers. Scripts rely on abandoning a single server without an option.
+    fn find_snapshot_keeper(&self) -> Option<NodeName> {
+        let config = &self.cx.config;
+        if config.servers().count() < 2 || !matches!(self.cluster.record().cluster, Cluster::Up { .. }) {
+            return None;
+        }
+        config.machines.iter().filter(|it| it.role == Role::Worker).find_map(|worker| {
+            let copy = self.observed.status(&worker.name)?.evidence.snapshot.as_ref()?;
+            copy.taken_at.map(|_| worker.name.clone())
+        })
     }
 
     /// Marks the error of a request about `node` as [`OperatorError::Temporary`], if it is.

@@ -125,6 +125,7 @@ fn endpoints() -> Vec<Endpoint> {
         handle_item(routes::WEBHOOK_TEST, |call, id, ()| Ok(call.core.notifier().test_outcome(id))),
         handle(routes::ROLLOUT, |call, action| call.core.act_on_rollout(call.now, call.operator(), action)),
         handle(routes::WITHOUT, |call, ask| repair(call, &Request::Without(&ask.name))),
+        handle(routes::ABANDON_RESTORABLE, |call, ask| repair(call, &Request::AbandonRestorable(&ask.name))),
         handle(routes::ABANDON, |call, ask| repair(call, &Request::Abandon(&ask.name))),
         handle(routes::RECOVERED, |call, ask| {
             let done = repair(call, &Request::Recovered(&ask.name));

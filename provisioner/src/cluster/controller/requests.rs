@@ -62,6 +62,8 @@ pub enum Request<'a> {
     Without(&'a NodeName),
     /// The disk is lost on which the cluster began.
     Abandon(&'a NodeName),
+    /// As `Abandon`, even if a snapshot could restore the cluster.
+    AbandonRestorable(&'a NodeName),
     /// This server was made the only one of the cluster.
     Recovered(&'a NodeName),
     /// All servers are lost: make the cluster again from a snapshot.
@@ -108,7 +110,10 @@ impl Controller {
             }
             Request::Pause(_) | Request::Resume => return Ok(()),
             // Their own functions decide.
-            Request::Cancel { .. } | Request::Without(_) | Request::Abandon(_) => return Ok(()),
+            Request::Cancel { .. }
+            | Request::Without(_)
+            | Request::Abandon(_)
+            | Request::AbandonRestorable(_) => return Ok(()),
             Request::Recovered(_) | Request::Restore(_) | Request::Unlock => return Ok(()),
         };
         match (kind, self.record.change_of(node)) {
@@ -188,7 +193,7 @@ impl Controller {
                 let record = self.with_view(moment, |view| repair::without(&self.record, view, node))?;
                 unsaved.by_hand(record, format!("the cluster no longer waits for {node}"));
             }
-            Request::Abandon(node) => {
+            Request::Abandon(node) | Request::AbandonRestorable(node) => {
                 let mut record = self.with_view(moment, |view| {
                     // A server that waits in the installer with an empty disk sends no report.
                     let mut declared = view.declared.to_vec();

@@ -49,6 +49,9 @@ pub(crate) enum ClusterCommand {
     Init {
         #[command(flatten)]
         way: InitChoice,
+        /// Abandon the cluster even if a worker has a snapshot of it
+        #[arg(long, conflicts_with = "without")]
+        ignore_snapshots: bool,
         #[command(flatten)]
         confirm: Confirm,
     },
@@ -99,8 +102,11 @@ pub(crate) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failu
         ClusterCommand::Destroy(args) => destroy::run(common, args),
         ClusterCommand::Restore(args) => restore::run(common, args),
         ClusterCommand::Snapshots { output } => restore::list(common, *output),
-        ClusterCommand::Init { way, confirm } => match (&way.without, &way.abandon) {
+        ClusterCommand::Init { way, ignore_snapshots, confirm } => match (&way.without, &way.abandon) {
             (Some(name), _) => repair(common, confirm, routes::WITHOUT, &node(name)),
+            (None, Some(name)) if *ignore_snapshots => {
+                repair(common, confirm, routes::ABANDON_RESTORABLE, &node(name))
+            }
             (None, Some(name)) => repair(common, confirm, routes::ABANDON, &node(name)),
             (None, None) => Err(Code::Usage.because("--without or --abandon is required")),
         },
@@ -123,7 +129,7 @@ fn repair<Q: Serialize>(
     request: &Q,
 ) -> Result<(), Failure> {
     let mut client = Client::new(common)?;
-    if route.path == routes::ABANDON.path {
+    if [routes::ABANDON.path, routes::ABANDON_RESTORABLE.path].contains(&route.path) {
         client.warm_up = restore::SILENCE;
     }
     let name = client.credential().trust.cluster_name.clone();

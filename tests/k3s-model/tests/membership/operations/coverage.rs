@@ -10,6 +10,10 @@ use muster::serve::operator_api::ENDPOINTS;
 const EXEMPT_ROUTES: &[(&str, &str)] = &[
     ("POST /v1/compare", "it changes nothing"),
     ("POST /v1/due-reinstalls", "it changes nothing"),
+    (
+        "POST /v1/cluster/abandon-restorable",
+        "no simulated worker reports a snapshot, so it does what `abandon` does",
+    ),
     ("POST /v1/images", "it reads files, so the simulation writes its row instead"),
     ("POST /v1/registries", "no image is pulled, and a login stops no node"),
     ("POST /v1/alerts", "it writes a file, and no decision reads it"),
