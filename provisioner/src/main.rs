@@ -4,7 +4,6 @@ use muster::cli::{parse_arguments, run};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Rust ignores SIGPIPE, so a closed pipe is reported as an error. `Failure::report` makes a success of it.
     match run(parse_arguments()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),

@@ -55,22 +55,16 @@ impl Failure {
 
     /// Prints the error, if there is one, and returns the exit code.
     pub fn report(&self) -> ExitCode {
-        if self.say() { ExitCode::from(self.code as u8) } else { ExitCode::SUCCESS }
+        self.say();
+        ExitCode::from(self.code as u8)
     }
 
-    /// Prints each cause once, and then the hints. Returns whether this is a failure.
-    pub(crate) fn say(&self) -> bool {
+    /// Prints each cause once, and then the hints.
+    pub(crate) fn say(&self) {
         if let Some(error) = &self.error {
-            // If the reader of our output has gone, this is no failure. A broken network connection is one,
-            // but that error is deeper in the chain.
-            let broken = error.downcast_ref::<std::io::Error>();
-            if broken.is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe) {
-                return false;
-            }
             let (message, hints) = hint::with_causes(error.as_ref());
             print::error(&message, &hints);
         }
-        true
     }
 }
 

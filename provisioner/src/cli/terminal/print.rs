@@ -46,10 +46,18 @@ pub(crate) fn notes(lines: &str) {
     lines.lines().for_each(note);
 }
 
+/// A command finishes its work although the reader of a pipe has gone, so that its exit code stays true.
 pub(crate) fn out(text: &str) -> io::Result<()> {
+    out_if_read(text).map(drop)
+}
+
+/// Returns whether stdout still has a reader.
+pub(crate) fn out_if_read(text: &str) -> io::Result<bool> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(text.as_bytes())?;
-    stdout.flush()
+    match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
+        written => written.map(|()| true),
+    }
 }
 
 /// Asks a question on the terminal. Returns nothing if there is no terminal.

@@ -64,26 +64,26 @@ pub(crate) fn run(common: &Common, args: &StatusArgs) -> Result<(), Failure> {
     let runtime = new_runtime()?;
     let mut shown = String::new();
     loop {
-        match ask(default_timeouts(common)?) {
-            Ok(status) if args.output == Output::Json => {
-                print::out(&format!("{}\n", serde_json::to_string(&status)?))?
-            }
+        let news = match ask(default_timeouts(common)?) {
+            Ok(status) if args.output == Output::Json => format!("{}\n", serde_json::to_string(&status)?),
             Ok(status) => {
-                let text = report::text(&status, now_unix_ms(), args.verbose);
-                if std::io::stdout().is_terminal() {
-                    print::out(&format!("\x1b[H\x1b[2J{text}"))?;
-                } else if text != shown {
-                    print::out(&format!("{text}\n"))?;
+                let before =
+                    std::mem::replace(&mut shown, report::text(&status, now_unix_ms(), args.verbose));
+                match std::io::stdout().is_terminal() {
+                    true => format!("\x1b[H\x1b[2J{shown}"),
+                    false if shown == before => String::new(),
+                    false => format!("{shown}\n"),
                 }
-                shown = text;
             }
             // It may come back. The operator who watches decides how long to wait.
             Err(failure) if failure.is_transient() => {
-                if !failure.say() {
-                    return Ok(());
-                }
+                failure.say();
+                String::new()
             }
             Err(failure) => return Err(failure),
+        };
+        if !print::out_if_read(&news)? {
+            return Ok(());
         }
         runtime.block_on(async { tokio::time::sleep(WATCH_INTERVAL).await });
     }
@@ -112,8 +112,7 @@ fn wait_until_healthy(
         match answer.map(|status| (list_health_problems(&status), status)) {
             Ok((problems, status)) if problems.is_empty() => return print_status(common, args, &status),
             Ok((problems, status)) if is_late => {
-                // A closed pipe would count as success.
-                let _printed = print_status(common, args, &status);
+                print_status(common, args, &status)?;
                 return Err(Code::TimedOut.because(format!(
                     "the cluster is not healthy after {} s (--timeout):\n  {}\nhint: muster status --verbose shows every condition",
                     args.timeout,

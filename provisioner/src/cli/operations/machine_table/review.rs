@@ -70,7 +70,7 @@ pub(crate) fn review_table(
                 }
             }
             Ok(None) => {}
-            Err(refusal) => drop(refusal.say()),
+            Err(refusal) => refusal.say(),
         }
     }
 }

@@ -149,7 +149,7 @@ pub(crate) fn start(common: &Common, args: &StartArgs) -> Result<(), Failure> {
     for machine in &missing {
         match wake::send(common, machine) {
             Ok(()) => print::note(&format!("{}: Wake-on-LAN was sent", machine.name)),
-            Err(error) => drop(Failure::from(error).say()),
+            Err(error) => Failure::from(error).say(),
         }
         plug.iter().for_each(|plug| switch(plug, Switch::On, machine));
     }
@@ -211,7 +211,7 @@ fn plug(credential: &Credential) -> Option<Plug> {
 fn switch(plug: &Plug, switch: Switch, machine: &MachinePart) {
     match plug.run(switch, &machine.name) {
         Ok(()) => print::note(&format!("{}: power {}", machine.name, switch.word())),
-        Err(failure) => drop(failure.say()),
+        Err(failure) => failure.say(),
     }
 }
 

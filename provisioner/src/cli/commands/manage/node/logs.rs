@@ -76,8 +76,7 @@ pub(super) fn run(common: &Common, args: &LogsArgs) -> Result<(), Failure> {
                         "warning: lines may be missing here: the node's journal has lost the previous one",
                     );
                 }
-                print::out(&page.text)?;
-                if page.is_last {
+                if !print::out_if_read(&page.text)? || page.is_last {
                     return Ok(());
                 }
             }

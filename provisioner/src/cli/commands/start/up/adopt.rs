@@ -30,7 +30,7 @@ impl Up<'_> {
         while let Some(login) = ask_login("a machine")? {
             match self.inspect_host(client, table, &login) {
                 Ok(connection) => connections.extend(connection),
-                Err(failure) => drop(failure.say()),
+                Err(failure) => failure.say(),
             }
         }
         Ok(connections)
@@ -89,7 +89,7 @@ impl Up<'_> {
         while let Some(login) = ask_login(name.as_str())? {
             match begin_adoption(&self.common, client, Remote::new(&login, None)?, name, false) {
                 Ok(()) => return self.add_missing_artifacts().map(|()| true),
-                Err(failure) => drop(failure.say()),
+                Err(failure) => failure.say(),
             }
         }
         Ok(false)
