@@ -20,6 +20,9 @@ pub struct PermitsPart {
     pub waiting: Vec<DisruptionPart>,
     /// The rollouts that the operator has paused.
     pub paused: Vec<Word>,
+    /// The workers that the upgrade leaves out.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub skipped: Vec<NodeName>,
 }
 
 impl PermitsPart {

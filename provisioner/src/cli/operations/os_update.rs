@@ -7,7 +7,7 @@ use crate::api::change::ChangeKind;
 use crate::api::os_update::{ApplySystem, NodeSystemPlan, READY_WITHIN_S, SystemPlan, SystemStep};
 use crate::api::recipe::Recipe;
 use crate::api::routes;
-use crate::api::status::ClusterStatus;
+use crate::api::status::{ClusterStatus, MachinePart};
 use crate::cli::clients::provisioner::Client;
 use crate::cli::options::{Common, Output, PlanOptions, duration};
 use crate::cli::terminal::confirm::confirm;
@@ -19,7 +19,7 @@ use crate::config::{self, ConfigError};
 use anyhow::anyhow;
 use clap::Args;
 use muster_protocol::condition::{ConditionCode, Severity};
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{NodeName, Role};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::PathBuf;
 
@@ -51,12 +51,20 @@ pub(crate) struct OsUpdateOptions {
     /// Stop waiting after this time; the rollout continues: 90m, 4h [default: for each node, 30m plus --ready-within]
     #[arg(long, value_name = "TIME", requires = "wait", value_parser = duration::parse_wait)]
     timeout: Option<u64>,
+    #[arg(skip)]
+    skips_absent_workers: bool,
 }
 
 impl OsUpdateOptions {
-    /// `--system --wait --timeout`.
+    /// `--system --wait --timeout`, without a wait for workers that are off.
     pub(crate) fn waiting(timeout_s: u64) -> Self {
-        Self { system: true, wait: true, timeout: Some(timeout_s), ..Self::default() }
+        Self {
+            system: true,
+            wait: true,
+            timeout: Some(timeout_s),
+            skips_absent_workers: true,
+            ..Self::default()
+        }
     }
 }
 
@@ -90,8 +98,12 @@ pub(crate) fn update_os(
         return Ok(());
     }
     let limit_s = args.timeout.unwrap_or_else(|| default_limit_s(plan.nodes.len(), args.ready_within));
-    follow_rollout(&mut client, args.wait, limit_s, CONTINUES)?;
-    let after = if args.wait { client.call(routes::APPLY_SYSTEM, &ask)?.nodes } else { Vec::new() };
+    let absent = match args.skips_absent_workers {
+        true => await_present_nodes(&mut client, limit_s, CONTINUES)?,
+        false => follow_rollout(&mut client, args.wait, limit_s, CONTINUES).map(|()| Vec::new())?,
+    };
+    let mut after = if args.wait { client.call(routes::APPLY_SYSTEM, &ask)?.nodes } else { Vec::new() };
+    after.retain(|node| !absent.contains(&node.name.to_string()));
     check_complete(&plan.nodes, &after)
 }
 
@@ -260,6 +272,30 @@ pub(crate) fn follow_rollout(
     progress::wait(limit_s, continues, || evaluate_rollout(status_unless_away(client)?.as_ref()))
 }
 
+/// Waits until the rollout has only absent workers left, and returns those.
+pub(crate) fn await_present_nodes(
+    client: &mut Client,
+    limit_s: u64,
+    continues: &str,
+) -> Result<Vec<String>, Failure> {
+    let mut absent = Vec::new();
+    progress::wait(limit_s, continues, || {
+        let mut status = status_unless_away(client)?;
+        if let Some(ClusterStatus { cluster, machines, .. }) = &mut status {
+            let is_absent =
+                |name: &mut String| machines.iter().any(|it| it.name == *name && is_absent_worker(it));
+            absent = cluster.rollout.left.extract_if(.., is_absent).collect();
+        }
+        evaluate_rollout(status.as_ref())
+    })?;
+    Ok(absent)
+}
+
+/// It is off or not installed. A rollout passes over it, and reaches it when it returns.
+pub(crate) fn is_absent_worker(node: &MachinePart) -> bool {
+    !node.has_role(Role::Server) && (node.is_silent() || node.versions.k3s.is_none())
+}
+
 /// The next line of `--wait`, or its end. `status` is `None` if the provisioner does not answer.
 fn evaluate_rollout(status: Option<&ClusterStatus>) -> Result<ControlFlow<String, String>, Failure> {
     let stopped = status.and_then(|status| status.cluster.rollout.stopped.as_ref());
@@ -312,7 +348,7 @@ mod tests {
     fn a_warning_is_not_given_as_the_reason_why_a_rollout_waits() {
         let mut status = ClusterStatus::default();
         status.cluster.rollout.left = vec!["a".into()];
-        status.machines.push(crate::api::status::MachinePart { name: "a".into(), ..Default::default() });
+        status.machines.push(MachinePart { name: "a".into(), ..Default::default() });
         status.machines[0].conditions.add(ConditionCode::UncleanRestarts.because("2 unclean restarts"));
         assert_eq!(describe_rollout(&status).unwrap(), "a is next");
         status.machines[0].conditions.add(ConditionCode::Silent.because("not seen"));

@@ -32,6 +32,7 @@ impl Sources<'_> {
         let record = self.cluster.record();
         let mut part = PermitsPart {
             paused: record.pauses.rollouts.iter().map(|rollout| (*rollout).into()).collect(),
+            skipped: record.pauses.skipped.iter().cloned().collect(),
             ..PermitsPart::default()
         };
         let permits = self.cluster.permits(&self.cx.moment(view, now)?);
@@ -55,7 +56,7 @@ impl Sources<'_> {
     }
 }
 
-pub(super) fn describe_permits(PermitsPart { holders, waiting, paused }: &PermitsPart) -> Vec<Condition> {
+pub(super) fn describe_permits(PermitsPart { holders, waiting, paused, .. }: &PermitsPart) -> Vec<Condition> {
     let list = |all: &[DisruptionPart]| {
         all.iter().map(|it| format!("{} ({})", it.node, it.reason)).collect::<Vec<_>>().join(", ")
     };

@@ -20,7 +20,7 @@ pub(super) struct Running {
     pub(super) kata: Option<Deployed>,
     pub(super) kata_archs: BTreeSet<Arch>,
     pub(super) os: BTreeMap<Arch, Deployed>,
-    /// The OS images that have failed a trial.
+    /// The OS images that have failed a trial, or that a node has left behind.
     pub(super) bad_images: Vec<String>,
     /// An earlier run was interrupted after it had edited the file.
     pub(super) is_resumed: bool,
@@ -215,7 +215,7 @@ fn propose_os(deployed: &Deployed, found: &AvailableOs, bad_images: &[String]) -
     }
     if deployed.is_behind && bad_images.contains(&deployed.declared) {
         os.notes.push(format!(
-            "{} has failed its trial (hint: muster apply --system tries it again)",
+            "{} was rolled back (hint: muster apply --system tries it again)",
             deployed.declared
         ));
         return Component { action: None, ends_current: false, ..os };

@@ -5,6 +5,7 @@ use super::proposal::{Available, Component, Proposal, UpdateAction, propose_upda
 use super::survey::{is_upgrading, list_nodes, locate_marker, runs_sandboxes, survey_cluster};
 use crate::api::apply::{Apply, Compare, Edit, When};
 use crate::api::os_update::ApplySystem;
+use crate::api::rollout::RolloutAction;
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart};
 use crate::cli::clients::provisioner::Client;
@@ -13,7 +14,9 @@ use crate::cli::operations::declare::plan_only;
 use crate::cli::operations::downloads::{fetch_releases, select_releases};
 use crate::cli::operations::image_build::build_fresh_images;
 use crate::cli::operations::older_file::describe_older;
-use crate::cli::operations::os_update::{OsUpdateOptions, default_limit_s, follow_rollout, update_os};
+use crate::cli::operations::os_update::{
+    OsUpdateOptions, await_present_nodes, default_limit_s, is_absent_worker, update_os,
+};
 use crate::cli::operations::pod_data::{PodFacts, drained};
 use crate::cli::operations::progress::{self, AWAY, status_unless_away};
 use crate::cli::operations::verification::verify_after_install;
@@ -22,11 +25,11 @@ use crate::cli::terminal::consent::Terms;
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
+use crate::cluster::permit::Disruption;
 use crate::config::checked::Config;
 use crate::config::edit::{self, Draft, EditError, Place};
 use crate::{config, durable};
 use muster_protocol::condition::ConditionCode;
-use muster_protocol::ids::Role;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::Path;
 
@@ -37,6 +40,8 @@ pub(super) struct PlannedUpgrade {
     pub(super) proposal: Proposal,
     pub(super) is_resumed: bool,
     is_minor: bool,
+    /// It replaces the versions of a paused upgrade.
+    ends_pause: bool,
     draft: Draft,
 }
 
@@ -56,10 +61,16 @@ impl PlannedUpgrade {
         if difference.edits.iter().any(|edit| !is_version(edit) && edit.when != When::Serve) {
             return Err(Code::Failed.because("cluster.toml has other changes that are not applied\nhint: muster apply, then muster upgrade"));
         }
-        let status = client.get(routes::STATUS)?;
-        refuse_while_held(&status)?;
+        let mut status = client.get(routes::STATUS)?;
         let running = survey_cluster(client, &file)?;
         let proposal = propose_updates(&running, available, args.minor);
+        let is_newer = proposal.k3s.target().is_some_and(|to| to != status.cluster.k3s);
+        let ends_pause = is_newer && status.cluster.permits.paused == [Disruption::Upgrade];
+        status
+            .cluster
+            .conditions
+            .retain(|it| !(ends_pause && it.known_code() == ConditionCode::RolloutPaused));
+        refuse_while_held(&status)?;
         // A rollout takes the newest image of every architecture.
         let is_bad = |version| running.bad_images.contains(version);
         let is_skipped = |arch| proposal.os.get(arch).is_some_and(|os| os.action.is_none());
@@ -67,15 +78,18 @@ impl PlannedUpgrade {
             && running.os.iter().any(|(arch, os)| is_bad(&os.declared) && is_skipped(arch))
         {
             return Err(Code::Failed.because(
-                "the OS update would also repeat an image that has failed its trial\nhint: muster apply --system does that; or add --no-os",
+                "the OS update would also repeat an image that was rolled back\nhint: muster apply --system does that; or add --no-os",
             ));
         }
         let draft = Draft::new(path, |text| write_versions(text, &file, &proposal, available))?;
         let mut terms = describe_effects(client, &status, &proposal)?;
+        if ends_pause {
+            terms.state("The paused upgrade resumes with the newer k3s.");
+        }
         terms.pin_with_note(&file.text, "The file was edited.");
         let is_minor = running.resumes_minor
             || proposal.k3s.target().is_some_and(|to| proposal.k3s.minor.as_deref() == Some(to));
-        Ok((Self { proposal, is_minor, is_resumed: running.is_resumed, draft }, terms))
+        Ok((Self { proposal, is_minor, ends_pause, is_resumed: running.is_resumed, draft }, terms))
     }
 
     /// The file is edited only when downloads and builds have succeeded, so a failure leaves no unapplied edit.
@@ -97,6 +111,9 @@ impl PlannedUpgrade {
         if self.proposal.changes_releases() {
             print::note("\n==> Upgrading the nodes (muster apply)");
             client.call(routes::APPLY, &Apply { force: args.force, ..request })?;
+            if self.ends_pause {
+                client.call(routes::ROLLOUT, &RolloutAction::Resume)?;
+            }
             progress::wait(timeout_s, CONTINUES, || match status_unless_away(client)? {
                 Some(status) => evaluate_upgrade(&status, config),
                 None => Ok(Continue(AWAY.into())),
@@ -110,14 +127,12 @@ impl PlannedUpgrade {
         print::note("\n==> Checking the cluster with pods (muster verify)");
         verify_after_install(common, VERIFY_TIMEOUT_S)?;
         std::fs::remove_file(marker)?;
-        match list_nodes(&client.get(routes::STATUS)?)
-            .find(|node| node.is_silent() && !has_versions(node, config))
-        {
-            Some(node) => Err(Code::Findings.because(format!(
-                "{} is off, and is upgraded when it returns\nhint: muster status",
-                node.name
-            ))),
-            None => Ok(()),
+        let status = client.get(routes::STATUS)?;
+        let left =
+            Vec::from_iter(list_nodes(&status).filter_map(|node| describe_unfinished(&status, node, config)));
+        match left.is_empty() {
+            true => Ok(()),
+            false => Err(Code::Findings.because(format!("{}\nhint: muster status", left.join("\n")))),
         }
     }
 
@@ -140,14 +155,27 @@ impl PlannedUpgrade {
     }
 }
 
+/// Why the upgrade is not complete on this node. `muster verify` passes over a Node that is not Ready.
+fn describe_unfinished(status: &ClusterStatus, node: &MachinePart, config: &Config) -> Option<String> {
+    let is_behind = !has_versions(node, config) || status.cluster.rollout.left.contains(&node.name);
+    let what = match (node.is_silent(), is_behind) {
+        (true, true) => "is off, and is upgraded when it returns",
+        (false, true) => "is not upgraded",
+        (false, false) if node.evidence.node.as_ref().is_none_or(|seen| !seen.ready) => "is not ready",
+        (_, false) => return None,
+    };
+    Some(format!("{} {what}", node.name))
+}
+
 /// Somebody may cancel it meanwhile. The later steps must not start it again.
 fn await_os_update(client: &mut Client, timeout_s: u64) -> Result<(), Failure> {
-    let left = client.get(routes::STATUS)?.cluster.rollout.left;
+    let mut left = client.get(routes::STATUS)?.cluster.rollout.left;
     if left.is_empty() {
         return Ok(());
     }
     print::note("\n==> Waiting for the OS update that has begun");
-    follow_rollout(client, true, timeout_s, CONTINUES)?;
+    let absent = await_present_nodes(client, timeout_s, CONTINUES)?;
+    left.retain(|name| !absent.contains(name));
     let plan = client.call(routes::APPLY_SYSTEM, &ApplySystem { dry_run: true, ..ApplySystem::default() })?;
     match plan.nodes.iter().find(|node| node.step.restarts() && left.contains(&node.name.to_string())) {
         Some(node) => Err(Code::Failed.because(format!(
@@ -243,11 +271,11 @@ fn has_versions(node: &MachinePart, config: &Config) -> bool {
         && kata.is_none_or(|kata| node.versions.kata.as_ref() == Some(&kata.version))
 }
 
-/// The next line of the wait for k3s and Kata, or its end. Like the rollout, it skips workers that are off or not installed.
+/// The next line of the wait for k3s and Kata, or its end. Like the rollout, it passes over absent and skipped workers.
 fn evaluate_upgrade(status: &ClusterStatus, config: &Config) -> Result<ControlFlow<String, String>, Failure> {
     refuse_while_held(status)?;
     let is_awaited = |node: &&MachinePart| {
-        node.has_role(Role::Server) || (!node.is_silent() && node.versions.k3s.is_some())
+        !is_absent_worker(node) && status.cluster.permits.skipped.iter().all(|it| it.as_str() != node.name)
     };
     let next = list_nodes(status).filter(is_awaited).find(|node| !has_versions(node, config));
     let Some(node) = list_nodes(status).find(|node| is_upgrading(node)).or(next) else {
@@ -259,4 +287,34 @@ fn evaluate_upgrade(status: &ClusterStatus, config: &Config) -> Result<ControlFl
         node.name,
         why.as_deref().unwrap_or("waiting for its turn")
     ))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use muster_protocol::etcd::NodeSeen;
+
+    #[test]
+    fn a_skipped_or_broken_worker_is_not_awaited_but_reported() {
+        let config =
+            config::parse("cluster.toml", include_str!("../../../../../../examples/cluster.toml")).unwrap();
+        let mut status = ClusterStatus::default();
+        let mut worker = MachinePart {
+            name: "w".into(),
+            is_admitted: true,
+            state: "ready".into(),
+            ..MachinePart::default()
+        };
+        worker.versions.k3s = Some("v1.30.0+k3s1".into());
+        status.machines.push(worker.clone());
+        assert!(evaluate_upgrade(&status, &config).unwrap().is_continue());
+        status.cluster.permits.skipped.push("w".parse().unwrap());
+        assert!(evaluate_upgrade(&status, &config).unwrap().is_break());
+        assert_eq!(describe_unfinished(&status, &worker, &config).unwrap(), "w is not upgraded");
+        worker.versions.k3s = Some(config.k3s.version.clone());
+        for (ready, left) in [(false, Some("w is not ready")), (true, None)] {
+            worker.evidence.node = Some(NodeSeen { ready, ..NodeSeen::blank("w".parse().unwrap()) });
+            assert_eq!(describe_unfinished(&status, &worker, &config).as_deref(), left);
+        }
+    }
 }

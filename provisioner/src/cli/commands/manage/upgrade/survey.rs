@@ -85,6 +85,10 @@ pub(super) fn survey_cluster(client: &mut Client, config: &Config) -> Result<Run
         let newest = latest(&register, ArtifactKind::NodeImage, arch, None)?.map(|row| row.version);
         let os = running.os.entry(arch).or_insert_with(|| Deployed::new(&newest.unwrap_or_default()));
         os.add_node(node, node.system.as_ref().map(|system| &system.version));
+        // A node's previous image is the newest one only after `muster node rollback`.
+        let rejected =
+            node.system.iter().filter(|it| it.version != os.declared && !rollout.left.contains(&node.name));
+        running.bad_images.extend(rejected.filter_map(|system| system.previous.clone()));
         os.is_behind |= rollout.left.contains(&node.name)
             || plan
                 .iter()
