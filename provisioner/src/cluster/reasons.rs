@@ -130,7 +130,7 @@ reasons! {
         ThirdServerMissing(node: NodeName)
             => "{node} has not reported lately, and two servers are less reliable than one"
             => "muster node explain {node}";
-        ThirdServerIsWorker(node: NodeName) => "{node} is still a worker, and two servers are less reliable than one"
+        ThirdServerIsWorker(node: NodeName) => "{node} is still a worker and not Ready, and two servers are less reliable than one"
             => "muster node reinstall {node}";
         Snapshot => "taking a snapshot before etcd's members change";
         OldMemberListed(node: NodeName, _id: u64) => "etcd still lists an old member of {node}" => "muster node reinstall {node}";

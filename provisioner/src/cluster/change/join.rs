@@ -8,6 +8,7 @@ use crate::cluster::evidence::{
 };
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{JoinPhase, Work};
+use crate::cluster::reachable::{helper, is_ready};
 use crate::cluster::reasons::Wait;
 use crate::cluster::record::{Change, Cluster, Record};
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
@@ -294,9 +295,11 @@ fn wait_for_third(
     let missing = missing.map(|server| Wait::ThirdServerMissing(server.name.clone()));
     missing.or_else(|| {
         let worker = view.promoted?.clone();
-        Some(match record.change_of(&worker) {
-            Some(change) => Wait::Busy(worker, Disruption::of(&change.work)),
-            None => Wait::ThirdServerIsWorker(worker),
-        })
+        match record.change_of(&worker) {
+            Some(change) => Some(Wait::Busy(worker, Disruption::of(&change.work))),
+            // A script may be promoting two workers in turn. The status warns of the due reinstall.
+            None if helper(view, None).is_some_and(|(_, nodes)| is_ready(nodes, &worker)) => None,
+            None => Some(Wait::ThirdServerIsWorker(worker)),
+        }
     })
 }

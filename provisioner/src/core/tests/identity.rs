@@ -156,7 +156,11 @@ fn a_promoted_worker_waits_for_the_third_server() {
 }
 
 #[test]
-fn the_first_of_two_promoted_workers_waits_for_the_second() {
+fn the_first_of_two_promoted_workers_waits_for_the_second_unless_that_is_a_ready_worker() {
+    [false, true].into_iter().for_each(promote_two_workers);
+}
+
+fn promote_two_workers(is_second_ready: bool) {
     let mut servers = Servers::only_first();
     servers.world.apply(&demoted(&single(&[1, 3, 4])), false).unwrap();
     let [mut second, mut first] = [3, 4].map(|n| servers.world.installed(n));
@@ -179,7 +183,11 @@ fn the_first_of_two_promoted_workers_waits_for_the_second() {
             servers.world.grant(&first, "w", servers.world.now.mono_ms).is_some()
         })
     };
-    assert!(!may_join(&mut servers));
+    servers.nodes = if is_second_ready { vec!["s1", "s3"] } else { vec!["s1"] };
+    assert_eq!(may_join(&mut servers), is_second_ready);
+    if is_second_ready {
+        return assert!(servers.world.part("s3").conditions.has(ConditionCode::ReinstallDue));
+    }
 
     let hint = servers.hint_of("w", ConditionCode::ChangeWaits);
     servers.follow_hint(&hint).unwrap();

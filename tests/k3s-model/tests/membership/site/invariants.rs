@@ -284,7 +284,13 @@ impl Site {
         // Two voters are less reliable than one, and neither can leave.
         let is_excused = !self.owner.excepted.is_empty()
             || self.witness.ordered_clusters > 0
-            || self.owner.has_confirmed_recovery;
+            || self.owner.has_confirmed_recovery
+            || self
+                .service
+                .config()
+                .held_identities
+                .iter()
+                .any(|it| it.from.role == Role::Worker && it.to.role == Role::Server);
         let lacks_third = self.witness.ran_at.values().filter(|at| self.now - **at <= SILENT_MS).count() < 3;
         // A provisioner from a backup only takes note of a join that has begun.
         let joiner = self.find_lock().and_then(|(_, holder)| self.node(self.find_place(holder.as_str())?));
