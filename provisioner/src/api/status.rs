@@ -14,7 +14,7 @@ use super::usage::UsagePart;
 use muster_protocol::capability::{Capabilities, Capability};
 use muster_protocol::class::Fit;
 use muster_protocol::compat;
-use muster_protocol::condition::{ConditionCode, Conditions, Severity};
+use muster_protocol::condition::{Condition, ConditionCode, Conditions, Severity};
 use muster_protocol::etcd::EtcdMember;
 use muster_protocol::ids::{Role, Word};
 use muster_protocol::status::{Evidence, LocalVolume, Progress, State, Status};
@@ -311,6 +311,14 @@ impl ClusterStatus {
 }
 
 impl ClusterPart {
+    /// Its conditions for a person, who knows that a stopped cluster has no quorum.
+    pub fn shown_conditions(&self) -> impl Iterator<Item = &Condition> {
+        let is_stopped = self.conditions.has(ConditionCode::ClusterStopped);
+        self.conditions
+            .iter()
+            .filter(move |it| !(is_stopped && it.known_code() == ConditionCode::QuorumUnknown))
+    }
+
     /// Whether the cluster was created. It says nothing about its health.
     pub fn is_up(&self) -> bool {
         self.state == "up"

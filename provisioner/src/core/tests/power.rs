@@ -181,7 +181,9 @@ fn a_stopped_cluster_says_so_until_a_node_starts() {
     servers.world = servers.world.restart();
     servers.world.tick_after(86_400_000);
     assert!(is_stopped(&servers.world));
-    assert!(!servers.world.status().cluster.conditions.has(ConditionCode::QuorumUnknown));
+    let cluster = servers.world.status().cluster;
+    assert!(cluster.conditions.has(ConditionCode::QuorumUnknown));
+    assert!(cluster.shown_conditions().all(|it| it.known_code() != ConditionCode::QuorumUnknown));
     assert_eq!(servers.hint_of("s1", ConditionCode::Silent), "muster cluster start");
 
     report_ready(&mut servers, 1, |status| status.boot = InstanceId([0xb0; 8]));

@@ -61,7 +61,8 @@ impl Sources<'_> {
         let off = servers().filter(|it| it.is_silent() && self.shutdowns.contains(it.name.as_str())).count();
         if status.cluster.is_up() && off > 0 && 2 * off >= servers().count() {
             let conditions = &mut status.cluster.conditions;
-            conditions.retain(|it| !matches!(it.known_code(), QuorumUnknown | RedundancyLost | VipUnheld));
+            // Scripts for 0.3.0 expect `quorum-unknown`. The terminal leaves it out.
+            conditions.retain(|it| !matches!(it.known_code(), RedundancyLost | VipUnheld));
             conditions
                 .add(ClusterStopped.because("an operator has stopped the cluster").with_hint(START_HINT));
         }

@@ -168,7 +168,7 @@ fn format_status(status: &ClusterStatus) -> String {
     let state = summarize_health(status);
     let mut text = format!("cluster {} ({}): {state}\n", cluster.name, cluster.topology);
     let problems =
-        cluster.conditions.iter().filter(|it| matches!(it.severity, Severity::Blocking | Severity::Warning));
+        cluster.shown_conditions().filter(|it| matches!(it.severity, Severity::Blocking | Severity::Warning));
     // A freeze has its own line below.
     text.extend(
         problems.filter(|it| it.code != ConditionCode::Frozen).map(|it| wrap::message(&it.to_string())),

@@ -20,7 +20,7 @@ pub(super) fn text(status: &ClusterStatus, now_unix_ms: u64, verbose: bool) -> S
     let mut status = status.clone();
     status.machines.sort_by_cached_key(|machine| print::name_order(&machine.name));
     let mut text = wrap::message(&format_heading(&status));
-    for condition in status.cluster.conditions.iter() {
+    for condition in status.cluster.shown_conditions() {
         let prefix = if condition.severity == Severity::Warning { "warning: " } else { "" };
         text.push_str(&wrap::message(&format!("{prefix}{}", format_condition(condition, verbose))));
     }
