@@ -7,7 +7,7 @@ use std::time::Duration;
 pub(super) struct Limits {
     /// For all checks together.
     pub(super) checks: Duration,
-    /// For a Kata pod to start on a node that runs other pods. If QEMU does not start, Kata hangs without an error.
+    /// For a Kata pod with a warning to start on a node that runs other pods. Without one, it may only be slow.
     pub(super) kata_start: Duration,
     /// Then for removing the namespace.
     pub(super) cleanup: Duration,

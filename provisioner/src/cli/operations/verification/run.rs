@@ -201,6 +201,7 @@ impl Verifier {
             if matches!(seen.pods.get(&pod), Some(Progress::Waiting(_)))
                 && self.kata_waits_since.entry(pod.clone()).or_insert_with(Instant::now).elapsed()
                     >= self.limits.kata_start
+                && seen.warnings.contains_key(&pod)
             {
                 seen.hanging.push(pod);
             }

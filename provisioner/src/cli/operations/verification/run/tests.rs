@@ -268,10 +268,16 @@ async fn a_kata_pod_that_hangs_fails_early_with_the_likely_causes() {
         true => json!({"containerStatuses": [{"state": {"waiting": {"reason": "ContainerCreating"}}}]}),
         false => healthy(pod),
     };
-    let (_fake, mut verifier) = cluster(kata_hangs, 600_000);
+    let (fake, mut verifier) = cluster(kata_hangs, 600_000);
     verifier.limits.kata_start = Duration::from_millis(50);
+    let warned = tokio::spawn(async move {
+        sleep(Duration::from_secs(1)).await;
+        let warn = |n| json!({"type": "Warning", "involvedObject": {"name": format!("kata-{n}")}});
+        fake.get().events = [0, 1, 2].map(warn).into();
+    });
     let findings =
         timeout(Duration::from_secs(60), verifier.verify(&Agents::new(), pending)).await.unwrap().unwrap();
     let failed = Vec::from_iter(findings.iter().filter(|finding| finding.result == Failed));
+    assert!(warned.is_finished(), "it gave up while nothing had failed");
     assert!(failed.len() == 1 && failed[0].detail.contains("`cpu_features`"), "{failed:?}");
 }
