@@ -17,6 +17,8 @@ KINDS = {
 }
 PATHS = {version: f"/apis/{version}" for version in KINDS} | {"v1": "/api/v1"}
 SECRET = "/api/v1/namespaces/alerting/secrets/alerting-webhooks"
+POLICY = "/apis/networking.k8s.io/v1/namespaces/alerting/networkpolicies/alertmanager-ingress"
+SENDER = {"ipBlock": {"cidr": "192.0.2.0/24"}}
 
 
 def merged(old, patch):
@@ -161,7 +163,7 @@ class Alerting(unittest.TestCase):
             self.assertIn("kind: Deployment", said)
             self.assertEqual(cluster.objects, {})
 
-            said = play("-i", "first,other_webhook,again", core.file("runs.yml", RUNS))[1]
+            said = play("-i", "first,other_webhook,again", "-e", json.dumps({"alerting_senders": [SENDER]}), core.file("runs.yml", RUNS))[1]
             self.assertEqual(changes(said), {"first": 2, "other_webhook": 1, "again": 0}, said)
             self.assertNotIn("T0KEN", said)
             self.assertNotIn(base64.b64encode(b"https://hooks")[:12].decode(), said)
@@ -170,6 +172,7 @@ class Alerting(unittest.TestCase):
         self.assertEqual(webhooks, {"slack": b"https://hooks.slack.com/services/new-T0KEN"})
         urls = [o["data"]["url"] for path, o in cluster.objects.items() if "/configmaps/victoria-metrics" in path]
         self.assertEqual(urls, ["http://vm.monitoring:8428"])
+        self.assertEqual(cluster.objects[POLICY]["spec"]["ingress"], [{"from": [{"podSelector": {}}, SENDER]}])
 
     def test_the_old_kubectl_of_debian_12_applies_all_and_sees_pods_that_do_not_run(self):
         core = cores()[0]

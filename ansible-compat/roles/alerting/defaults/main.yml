@@ -8,5 +8,8 @@ alerting_heartbeat_webhook: ""
 # The URL of your VictoriaMetrics, as seen from inside the cluster. Empty: as in the manifests.
 alerting_victoria_metrics: ""
 
+# Who else may reach Alertmanager, such as {namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: shop}}}.
+alerting_senders: []
+
 # The manifests are not part of the collection, but of Muster's source code. By default you are in a checkout of it.
 alerting_manifests: "{{ lookup('ansible.builtin.env', 'PWD') }}/images/addons/alerting"

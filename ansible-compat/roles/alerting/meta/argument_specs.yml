@@ -15,6 +15,10 @@ argument_specs:
       alerting_victoria_metrics:
         description: The URL of your VictoriaMetrics, as seen from inside the cluster.
         type: str
+      alerting_senders:
+        description: Who else may reach Alertmanager, as peers of a NetworkPolicy.
+        type: list
+        elements: dict
       alerting_manifests:
         description: The directory images/addons/alerting in Muster's source tree.
         type: path

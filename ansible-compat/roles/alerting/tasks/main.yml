@@ -19,7 +19,15 @@
     overlay:
       namespace: alerting
       configMapGenerator: "{{ alerting_address if alerting_victoria_metrics else omit }}"
+      patches: "{{ [{'patch': alerting_policy | to_json}] if alerting_senders else omit }}"
   vars:
+    alerting_policy:
+      apiVersion: networking.k8s.io/v1
+      kind: NetworkPolicy
+      metadata: {name: alertmanager-ingress, namespace: alerting}
+      spec:
+        ingress:
+          - from: "{{ [{'podSelector': {} }] + alerting_senders }}"
     alerting_address:
       - name: victoria-metrics
         behavior: merge
