@@ -10,6 +10,9 @@ use std::time::Duration;
 
 /// An empty file: journald was told to log to memory.
 const JOURNAL_IN_MEMORY: &str = "/run/muster/journal-in-memory";
+/// The journal on the disk may be unreadable, but the kernel still has its own messages.
+const REPEAT_KERNEL_ERRORS: &str =
+    "dmesg --level=emerg,alert,crit,err,warn | tail -n 40 | systemd-cat -t dmesg";
 const JOURNALCTL_TIMEOUT: Duration = Duration::from_secs(60);
 const JOURNALCTL_RETRY_MS: u64 = 10_000;
 
@@ -40,6 +43,10 @@ async fn move_journal(root: Root, to_memory: bool) {
     let option = if to_memory { "--relinquish-var" } else { "--flush" };
     let ended = Program::new(root.path("/usr/bin/journalctl"), JOURNALCTL_TIMEOUT).arg(option).run().await;
     if ended.is_ok_and(|output| output.status.success()) {
+        let mut shell = Program::new(root.path("/bin/sh"), JOURNALCTL_TIMEOUT);
+        if to_memory && let Err(error) = shell.args(["-c", REPEAT_KERNEL_ERRORS]).run().await {
+            tracing::warn!(%error, "cannot copy the kernel's errors into the journal");
+        }
         // Without the file's change, a later round only repeats the command.
         let _is_noted = match to_memory {
             true => root.publish(JOURNAL_IN_MEMORY, b"").is_ok(),

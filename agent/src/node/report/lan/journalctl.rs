@@ -31,8 +31,8 @@ pub(super) fn selection(unit: &str, query: Option<&str>) -> Option<Vec<String>> 
     let filter: &[&str] = match unit {
         "agent" => &["--unit=muster-agent"],
         "k3s" => &["--unit=k3s", "--unit=k3s-agent"],
-        // `--dmesg` would hide the previous boots.
-        "kernel" => &["_TRANSPORT=kernel"],
+        // `--dmesg` would hide the previous boots. The second match is what the agent repeats after `/var` has failed.
+        "kernel" => &["_TRANSPORT=kernel", "+", "SYSLOG_IDENTIFIER=dmesg", "_UID=0"],
         _unknown => return None,
     };
     let start = match query {
@@ -66,7 +66,11 @@ mod tests {
     fn a_request_cannot_choose_other_units_or_options() {
         for (unit, query, arguments) in [
             ("agent", Some("lines=5"), Some("--lines=5|--unit=muster-agent")),
-            ("kernel", Some("cursor=s=1;i=2"), Some("--cursor=s=1;i=2|_TRANSPORT=kernel")),
+            (
+                "kernel",
+                Some("cursor=s=1;i=2"),
+                Some("--cursor=s=1;i=2|_TRANSPORT=kernel|+|SYSLOG_IDENTIFIER=dmesg|_UID=0"),
+            ),
             ("k3s", None, Some("--no-tail|--unit=k3s|--unit=k3s-agent")),
             ("ssh", None, None),
             ("agent", Some("vacuum-size=1"), None),
