@@ -241,6 +241,11 @@ impl Root {
         Ok(Some(manifest))
     }
 
+    /// The stored manifest, unverified.
+    pub(crate) fn load_manifest(&self) -> Result<Option<Signed<Manifest>>, StateError> {
+        self.load(MANIFEST)
+    }
+
     /// The stored manifest. Signature and number are verified again. Its expiry is ignored, because a node
     /// must keep working without the provisioner.
     pub(crate) fn signed_manifest(
@@ -248,7 +253,7 @@ impl Root {
         trust: &Trust,
         me: &PublicKey,
     ) -> Result<Option<Verified<Manifest>>, StateError> {
-        let Some(signed) = self.load::<Signed<Manifest>>(MANIFEST)? else { return Ok(None) };
+        let Some(signed) = self.load_manifest()? else { return Ok(None) };
         let numbers = self.numbers()?;
         let recipient = Recipient { accepted: numbers.manifest, now: None, ..Recipient::default() };
         let verified = signed.verify(SignedBy::Online(trust), &recipient).and_then(|verified| match verified

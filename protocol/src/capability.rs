@@ -58,6 +58,8 @@ capabilities! {
     CudaCheck = "cuda-check",
     /// Shrinks etcd's database for `muster cluster defrag`.
     Defragment = "defragment",
+    /// Sends its manifest back to a provisioner that has lost it.
+    ShowManifest = "show-manifest",
 }
 
 /// The capabilities of one agent. Reading drops those that only a newer release knows.

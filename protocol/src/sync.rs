@@ -60,6 +60,9 @@ pub struct SyncRequest {
     /// This server's job for `[[manifests]]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workloads: Option<WorkloadReport>,
+    /// The answer to [`SyncReply::wants_manifest`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manifest: Option<Signed<Manifest>>,
     /// Asks for a signed [`Clock`] with this nonce.
     #[serde(with = "crate::text")]
     pub clock_nonce: Option<[u8; 16]>,
@@ -84,6 +87,7 @@ impl SyncRequest {
             boxes: Vec::new(),
             lacks_logins: false,
             wants_restart: false,
+            manifest: None,
             logins: Vec::new(),
             backup: None,
             workloads: None,
@@ -130,6 +134,9 @@ pub struct SyncReply {
     pub http_port: Option<u16>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub workloads: Option<WorkloadDelivery>,
+    /// The provisioner does not know what this node's manifest says.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub wants_manifest: bool,
     /// Milliseconds until the next sync.
     pub next_ms: u32,
 }

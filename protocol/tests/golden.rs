@@ -105,6 +105,12 @@ fn growing_formats_are_read_with_and_without_new_fields() {
     growing("0.1.0/sync-reply", 1, &sync_reply());
     growing("0.1.0/sync-reply-backup", 1, &SyncReply { backup: Some(backup_offer()), ..sync_reply() });
     growing("0.3.0/sync-reply-restart", 1, &SyncReply { may_restart_k3s: true, ..sync_reply() });
+    growing(
+        "0.5.0/sync-request-shown-manifest",
+        1,
+        &SyncRequest { manifest: sync_reply().manifest, ..sync_request() },
+    );
+    growing("0.5.0/sync-reply-wants-manifest", 1, &SyncReply { wants_manifest: true, ..sync_reply() });
     growing("0.4.0/sync-request-own-restart", 1, &SyncRequest { wants_restart: true, ..sync_request() });
     growing("0.4.0/sync-reply-own-restart", 1, &SyncReply { postpones_restart: true, ..sync_reply() });
     growing("0.3.0/sync-reply-http-port", 1, &SyncReply { http_port: Some(7483), ..sync_reply() });

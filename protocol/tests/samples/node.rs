@@ -310,6 +310,7 @@ pub(crate) fn sync_request() -> SyncRequest {
         boxes: Vec::new(),
         lacks_logins: false,
         wants_restart: false,
+        manifest: None,
         logins: Vec::new(),
         backup: None,
         workloads: None,
@@ -321,6 +322,7 @@ pub(crate) fn sync_reply() -> SyncReply {
     SyncReply {
         may_restart_k3s: false,
         postpones_restart: false,
+        wants_manifest: false,
         workloads: None,
         http_port: None,
         manifest: Some(Signed::by_online(CLUSTER, &online(), &manifest())),

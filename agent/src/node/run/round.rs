@@ -218,6 +218,8 @@ pub struct Memory {
     pub(super) address_restarts: Restarts,
     pub tokens_complete: bool,
     pub wants_grant: bool,
+    /// The provisioner has asked for it.
+    pub shows_manifest: bool,
     /// This server asks the provisioner whether it may restart k3s for a reason of its own.
     pub wants_restart: bool,
     /// For how many more rounds it waits for that permit.
@@ -384,6 +386,7 @@ impl Memory {
     }
 
     pub fn note_reply(&mut self, request: &SyncRequest, reply: &SyncReply) {
+        self.shows_manifest = reply.wants_manifest;
         self.acknowledged = request.server.as_ref().map(|server| server.record.clone());
         self.permit_rounds =
             if request.wants_restart && !reply.postpones_restart { 0 } else { PERMIT_ROUNDS };

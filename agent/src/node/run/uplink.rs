@@ -178,6 +178,7 @@ impl Uplink {
             workloads,
             boxes: sealed_tokens,
             wants_restart: memory.wants_restart,
+            manifest: memory.shows_manifest.then(|| root.load_manifest().ok().flatten()).flatten(),
             lacks_logins: registries.lacking().is_ok_and(|lacking| !lacking.is_empty()),
             logins,
             backup: Some(backup.unwrap_or_default()),
