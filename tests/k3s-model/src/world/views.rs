@@ -95,9 +95,7 @@ impl World {
     pub fn status(&self, s: Server) -> Option<Status> {
         let Process::Etcd(run) = &self.servers[s.0].process else { return None };
         let etcd = &self.clusters[run.cluster].etcd;
-        if etcd.member(run.id).is_none_or(|m| m.learner) {
-            return None;
-        }
+        etcd.member(run.id)?;
         let leader = self.leader_heard(run.cluster, s.0).and(etcd.leader);
         Some(Status { cluster: etcd.id, member: run.id, leader })
     }

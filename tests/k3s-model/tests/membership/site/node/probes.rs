@@ -122,15 +122,15 @@ impl Site {
 }
 
 fn probe_own(world: &World, server: Server) -> Option<OwnMember> {
-    let (health, status) = (world.health(server)?, world.status(server));
+    let (health, status) = (world.health(server)?, world.status(server)?);
     let connected = world.active_peers(server).into_iter().filter(|(_, since)| world.now() >= since + 5_000);
     Some(OwnMember {
-        identity: status
-            .zip(world.cacerts(server))
-            .map(|(it, ca)| ClusterIdentity { ca: Digest(ca.0), cluster_id: it.cluster.0 }),
-        member_id: status.map_or(0, |status| status.member.0),
+        identity: world
+            .cacerts(server)
+            .map(|ca| ClusterIdentity { ca: Digest(ca.0), cluster_id: status.cluster.0 }),
+        member_id: status.member.0,
         learner: health.is_learner,
-        leader: status.and_then(|status| status.leader).map(|id| id.0),
+        leader: status.leader.map(|id| id.0),
         healthy: health.healthy,
         ready: world.is_ready(server),
         members: list_members(world, server).map_err(Into::into),
