@@ -127,6 +127,8 @@ codes! {
     NicReset = "nic-reset", Warning;
     UncleanRestarts = "unclean-restarts", Warning;
     SettingsFailed = "settings-failed", Warning;
+    ManifestKept = "manifest-kept", Warning;
+    StartOverdue = "start-overdue", Warning;
     KernelArgsLost = "kernel-args-lost", Warning;
     AgentTooOld = "agent-too-old", Warning;
     OsOutdated = "os-outdated", Warning;

@@ -20,6 +20,25 @@ pub struct Apply {
     pub base: Option<Digest>,
     #[serde(default)]
     pub manifests: WorkloadUpload,
+    #[serde(default)]
+    pub overwrite: Overwrite,
+}
+
+/// Whether the file also reaches nodes that keep a manifest which is newer than the provisioner's backup.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Overwrite {
+    #[default]
+    Never,
+    IfChanged,
+    Always,
+}
+
+impl Overwrite {
+    /// A new host often needs another `[provisioner]` section, which says nothing about the rest of the file.
+    pub fn applies_to(self, edits: &[Edit]) -> bool {
+        self == Self::Always || self == Self::IfChanged && edits.iter().any(|edit| edit.when != When::Serve)
+    }
 }
 
 /// What changes, or would.

@@ -110,6 +110,10 @@ impl<'a> ClusterView<'a> {
         latest.filter(|latest| self.now_ms.saturating_sub(latest.at_ms) <= FRESH_MS)
     }
 
+    pub fn is_unheard(&self, name: &NodeName) -> bool {
+        self.timers.standings.get(name).is_some_and(|it| it.is_unheard())
+    }
+
     pub fn server(&self, name: &str) -> Option<&'a DeclaredServer> {
         self.declared.iter().find(|server| server.name.as_str() == name)
     }
@@ -173,6 +177,9 @@ pub fn agreed(
         if own.learner || own.member_id != member.id {
             return Err(Wait::NotTheListedVoter(name()));
         }
+        if view.is_unheard(&server.name) {
+            return Err(Wait::Unheard(name()));
+        }
         if own.is_full {
             return Err(Wait::EtcdFull);
         }
@@ -232,7 +239,7 @@ pub fn others(
         let Some(member) = members.iter().find(|member| is_same(member, server)) else { continue };
         let Ok(own) = own_member(view, server) else { continue };
         let is_voter = !member.learner && !own.learner && own.member_id == member.id;
-        if is_voter && own.healthy && own.identity == Some(identity) {
+        if is_voter && own.healthy && own.identity == Some(identity) && !view.is_unheard(&server.name) {
             voting.push(server.clone());
             found.extend(own.ready.then_some((server, own.leader)));
         }

@@ -2,6 +2,7 @@
 
 use super::phases::Work;
 use crate::api::change::Phase;
+use crate::store::resync::Standing;
 use muster_protocol::grant::Action;
 use muster_protocol::ids::{InstanceId, NodeName, Number};
 use muster_protocol::words;
@@ -173,6 +174,8 @@ pub struct PermitTimers {
     pub(super) phases: BTreeMap<NodeName, (Phase, u64)>,
     /// The nodes that have a trial of settings in the store.
     pub(super) trials: BTreeMap<NodeName, TrialTimer>,
+    /// The nodes that have such a row in the store.
+    pub(super) standings: BTreeMap<NodeName, Standing>,
     /// The fence of the restore that the store had when this process started.
     pub(super) restore_at_start: Option<Number>,
 }

@@ -143,11 +143,15 @@ reasons! {
         DiskBeganCluster => "its disk holds a separate cluster";
 
         // Replace and remove.
+        Unheard(node: NodeName) => "no report of {node} has agreed with the provisioner's backup yet";
+        KeepsManifest => "it keeps its configuration, because that in the provisioner's backup may be outdated"
+            => "muster apply with your newest cluster.toml; if that changes nothing, muster apply --overwrite";
         Outage => "too few servers work, or they have only just returned";
         NoApi => "the Kubernetes API is unavailable on all servers";
         MayStillRun(node: NodeName) => "{node} is not reporting, but may still be running" => "power it off, or wait until it reports";
         NoAgreedLeader => "the servers disagree about etcd's leader";
         Election => "waiting for etcd to elect a new leader";
+        SilentLeader(node: NodeName) => "{node} is not reporting, but still leads etcd" => "power it off, or wait until it reports";
         LeaderStillConnected => "waiting up to a minute for etcd's leader to disconnect from it";
         RemovalSettles => "waiting for etcd to settle after the removal";
         Silent(node: NodeName) => "{node} is not reporting";
@@ -198,9 +202,8 @@ reasons! {
         RestoreBegins(first: NodeName) => "waiting for {first} to start from the snapshot";
         RestoreOnFormerInstall => "it cannot start from the snapshot before its reinstall"
             => "repeat muster cluster restore with --first and another server";
-        RestoreMayBeDone(other: NodeName) => "{other} may have restored the cluster since the provisioner's backup"
-            => "start the other servers; if they are lost, repeat muster cluster restore";
-        RestoreAwaitsReport(other: NodeName) => "the provisioner has restarted, and waits up to two minutes for a report of {other}";
+        RestoreMayBeDone(other: NodeName) => "{other} may have restored the cluster already"
+            => "start the other servers; if it is lost, muster cluster init --without {other}; or repeat muster cluster restore";
         RestoreOtherKey => "the snapshot's keys are encrypted for its previous key" => "run muster cluster restore again";
         K3sBehind(has: String, wanted: String, between: String) => "it has k3s {has}, and an upgrade to {wanted} would skip {between}"
             => "set `version` in [k3s] of cluster.toml to a release of {between}, then muster fetch and muster apply";

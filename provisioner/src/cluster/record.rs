@@ -49,6 +49,9 @@ pub struct Record {
     pub stops: BTreeMap<NodeName, OrderedStop>,
     #[serde(default, skip_serializing_if = "Pauses::is_empty")]
     pub pauses: Pauses,
+    /// The servers may have made a cluster that this record lacks. It ends once the cluster is up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unconfirmed: bool,
 }
 
 /// Why Muster has cordoned a Node.

@@ -75,9 +75,8 @@ pub fn abandon(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Resu
 /// again.
 pub fn recovered(record: &Record, view: &ClusterView<'_>, name: &NodeName) -> Result<Record, Refusal> {
     check_is_server(view, name)?;
-    // In a store from a backup, the init may have ended long ago.
     if let Cluster::Initialising { node, .. } = &record.cluster
-        && (node == name || view.newest.generation == 0 || record.restore_order().is_some())
+        && (node == name || !record.is_unconfirmed || record.restore_order().is_some())
     {
         return Err(Refusal::IsTheFirst(node.clone()));
     }

@@ -6,7 +6,6 @@
 use super::change::init;
 use super::decision::{Decision, Numbers};
 use super::evidence::{ClusterView, DeclaredServer, SILENT_MS, agreed, check_is_server};
-use super::life::SILENCE_MS;
 use super::reachable;
 use super::reasons::{Refusal, Wait};
 use super::record::{Cluster, Record, Restore};
@@ -68,6 +67,7 @@ pub fn ordered(
         // The snapshot may be older than an add-on.
         applied: Default::default(),
         lost: Vec::new(),
+        is_unconfirmed: false,
         restore: Some(Restore { fence, order: Some(order.clone()), awaited: servers }),
         former_etcd_ids: Some(etcd_ids(record, view).used),
         ..record.clone()
@@ -93,9 +93,9 @@ pub fn etcd_ids(record: &Record, view: &ClusterView<'_>) -> EtcdIds {
     if record.former_etcd_ids.is_none() {
         ids.used.extend(ids.after_restore.values().next());
     }
-    // No server has joined an unfinished restore, so it may be repeated. But a store from a backup may have missed its end.
+    // No server has joined an unfinished restore, so it may be repeated.
     if let Some(order) = &restore.order
-        && restore.fence.generation != view.newest.generation
+        && record.is_unconfirmed
     {
         ids.used.extend(ids.after_restore.get(&order.first));
     }
@@ -119,20 +119,11 @@ pub(super) fn begin(
     }
     let asks = view.server(node.as_str()).zip(view.fresh(node).filter(|latest| latest.wants_grant));
     let Some((server, latest)) = asks else { return };
-    // The store may be an old copy, and another server may be restarting with the cluster of a later restore.
-    let may_be_repeated =
-        view.now_ms < SILENCE_MS && view.timers.restore_at_start == next.restore.as_ref().map(|it| it.fence);
-    let is_unheard = |name: &&NodeName| !view.reports.contains_key(*name) && !next.without.contains(name);
-    if may_be_repeated && let Some(other) = view.declared.iter().map(|it| &it.name).find(is_unheard) {
-        return decision.wait(node, Wait::RestoreAwaitsReport(other.clone()));
-    }
-    // It got its grant after the provisioner's backup, and accepts only the same nonce again.
-    let is_from_backup = next
-        .restore
-        .as_ref()
-        .is_some_and(|it| it.fence.generation < view.newest.generation && it.fence < latest.seen_fence);
+    // It has had a grant that the record lacks, and accepts only the same nonce again.
+    let had_grant =
+        next.is_unconfirmed && next.restore.as_ref().is_some_and(|it| it.fence < latest.seen_fence);
     let blank = match latest.report.record {
-        GateRecord::Initialising { nonce } if is_from_backup => {
+        GateRecord::Initialising { nonce } if had_grant => {
             numbers.nonce = nonce;
             Ok(())
         }
@@ -148,11 +139,11 @@ pub(super) fn begin(
     }
 }
 
-/// Follows a restore from the provisioner's backup, which may have ended since, or have been repeated on another server.
+/// Follows a restore that this process has not ordered. It may have ended since, or have been repeated on another server.
 /// Returns whether its first server must not get a grant now.
 pub(super) fn catch_up(next: &mut Record, view: &ClusterView<'_>, decision: &mut Decision) -> bool {
     let Some(Restore { fence, order: Some(order), .. }) = next.restore.clone() else { return false };
-    if fence.generation == view.newest.generation {
+    if view.timers.restore_at_start != Some(fence) && !next.is_unconfirmed {
         return false;
     }
     let restored: Vec<_> = view
@@ -167,7 +158,7 @@ pub(super) fn catch_up(next: &mut Record, view: &ClusterView<'_>, decision: &mut
             .events
             .push(format!("the restore has ended: {node} runs a cluster that is newer than its order"));
         next.is_back(node);
-        (next.cluster, next.change) = (Cluster::Up { identity }, None);
+        (next.cluster, next.change, next.changed_at) = (Cluster::Up { identity }, None, view.now_unix);
         return true;
     }
     let may_have_restored = |server: &&DeclaredServer| match view.reports.get(&server.name) {
@@ -181,7 +172,7 @@ pub(super) fn catch_up(next: &mut Record, view: &ClusterView<'_>, decision: &mut
     other.inspect(|it| decision.wait(&order.first, Wait::RestoreMayBeDone(it.name.clone()))).is_some()
 }
 
-/// The cluster that this restore has made already, if the store is from a backup of the time before.
+/// The cluster that this restore has made already.
 fn find_restored_cluster(
     record: &Record,
     view: &ClusterView<'_>,

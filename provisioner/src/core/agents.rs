@@ -1,11 +1,10 @@
-//! Answers the requests of agents: hello, claim and report from the boot image, and sync from running nodes.
+//! Answers the requests of boot images: hello, claim and report.
 
+use super::sync::next_ms;
 use super::transaction::Transaction;
 use super::{Core, CoreError};
 use crate::api::teardown::IN_TEARDOWN;
-use crate::cluster::controller::{Event, ForNode};
-use crate::cluster::evidence::LastReport;
-use crate::cluster::permit::Disruption;
+use crate::cluster::controller::Event;
 use crate::config::checked::Os;
 use crate::context::{Now, Requester};
 use crate::machines::admission::{Admission, AdmissionRefusal};
@@ -13,37 +12,18 @@ use crate::machines::discovery::{describe, dismissal};
 use crate::machines::former_nodes::should_set_install_aside;
 use crate::machines::held_settings::hold_for_install;
 use crate::machines::keys::{self, is_server};
-use crate::machines::known::update;
 use crate::machines::known::{machine_row, name_of, note_hardware, note_seen};
-use crate::machines::manifest::{NoManifest, VALID_S, adopt, manifest, renumber_statements};
+use crate::machines::manifest::{NoManifest, VALID_S, adopt};
 use crate::machines::orders::{self, InstallCase, InstallTarget};
-use crate::machines::pinned;
-use crate::machines::registries::{keep_login, logins_for};
-use crate::machines::settings_rollout::{REPORT_LIFETIME_MS, SettingsRollout};
-use crate::machines::{failed_updates, reinstall, secrets};
-use crate::recovery::freeze::{freeze_for_foreign_number, skip_used_numbers};
-use crate::status::live::SILENT_MS;
+use crate::machines::reinstall;
 use crate::status::observed::NEWER_AGENT;
-use crate::store::http_port::SavedHttpPort;
-use crate::store::rows::CommandRow;
-use crate::store::{StoreError, Tx, events};
+use crate::store::resync::set_standing;
+use crate::store::{StoreError, events};
 use muster_protocol::capability::Capability;
-use muster_protocol::etcd::{GateRecord, NodeSeen, ServerReport};
-use muster_protocol::grant::{Action, Command, Grant, Start};
 use muster_protocol::hello::{Answer, Hello, HighestSeen, Wait, wait};
-use muster_protocol::ids::{NodeName, Number, Role};
-use muster_protocol::keys::Fingerprint;
+use muster_protocol::ids::{NodeName, Number};
 use muster_protocol::removal::RemovalNotice;
-use muster_protocol::signed::Clock;
-use muster_protocol::snapshot::Restored;
-use muster_protocol::status::Status;
-use muster_protocol::sync::{Claim, ClaimAnswer, Report, ReportReply, SyncReply, SyncRequest};
-use std::sync::Arc;
-
-/// A node that has nothing to do reports again after this.
-const WAIT_MS: u32 = 5_000;
-/// A node reports again after this while it installs, or while a change waits for its reports.
-const BUSY_MS: u32 = 1_000;
+use muster_protocol::sync::{Claim, ClaimAnswer, Report, ReportReply};
 
 impl Core {
     /// Answers the first message of a booting machine: boot, install or wait. A disk that was installed for this cluster
@@ -58,7 +38,7 @@ impl Core {
         }
         self.discovery.note_started(hello);
         if !hello.adopted {
-            self.spare_restored_disk(now, requester, hello)?;
+            self.compare_hello(now, requester, hello)?;
             self.release_identity_if_due(now, requester, hello)?;
         }
         let marker = hello.marker.filter(|marker| marker.cluster == self.cx.trust.cluster);
@@ -147,7 +127,13 @@ impl Core {
         }
         self.write(now, |step| match step.frozen()? {
             Some(why) => Ok(ClaimAnswer::Refused { reason: why.to_string() }),
-            None => Ok(orders::claim(step.cx, step.tx, now, step.cluster, from, claim)?),
+            None => {
+                let answer = orders::claim(step.cx, step.tx, now, step.cluster, from, claim)?;
+                if !matches!(answer, ClaimAnswer::Refused { .. }) {
+                    set_standing(step.tx, from.fingerprint(), None)?;
+                }
+                Ok(answer)
+            }
         })
     }
 
@@ -183,160 +169,6 @@ impl Core {
             live.note_newer_agent(requester, now);
         }
         Ok(NEWER_AGENT)
-    }
-
-    /// Answers the regular report of a running node, with new manifests, grants and commands.
-    pub fn sync(
-        &mut self,
-        now: Now,
-        from: &Requester,
-        request: &SyncRequest,
-    ) -> Result<SyncReply, CoreError> {
-        let mut reply = self.answer_sync(now, from, request)?;
-        // Expiry is judged by the clock that has set it, whether or not that clock is right.
-        if reply.clock.is_none() && (reply.manifest.is_some() || !reply.commands.is_empty()) {
-            reply.unconfirmed_clock =
-                request.clock_nonce.map(|nonce| self.cx.sign(&Clock { unix_ms: now.unix_ms, nonce }));
-        }
-        Ok(reply)
-    }
-
-    fn answer_sync(
-        &mut self,
-        now: Now,
-        from: &Requester,
-        request: &SyncRequest,
-    ) -> Result<SyncReply, CoreError> {
-        self.watch_for_clone(now, from, &request.status)?;
-        self.alarms.first_reports.note_request(&self.cx.store, from.fingerprint(), &request.seen)?;
-        if self.teardown_phase()?.is_some() {
-            return Ok(self.sync_in_teardown(now, from, request)?);
-        }
-        self.follow_later_install(now, from, request)?;
-        let Some(name) = name_of(&self.cx.store.view()?, &from.key)? else {
-            let retire = self.write(now, |step| {
-                unadmitted_sync(step, from, request)?;
-                step.reboot_retired(from, request)
-            })?;
-            // It is only told when to ask again, and to restart if it is retired or to be erased.
-            let commands = Vec::from_iter(self.reboot_for_erase(now, from, request)?.or(retire));
-            return Ok(SyncReply { next_ms: WAIT_MS, commands, ..SyncReply::default() });
-        };
-        self.hold_role_of_member(now, &name, request)?;
-        self.backups.note_copy(&name, request.backup);
-        self.observed.rosters.insert(from.fingerprint(), request.seen.roster);
-        let server = self.write(now, |step| admitted_sync(step, from, request, &name))?;
-        if server && !self.permit_manifest(now, &name, request)? {
-            self.observed.withheld_manifests.insert(name.clone());
-        } else {
-            self.observed.withheld_manifests.remove(&name);
-        }
-        let mut reply =
-            self.cx.store.write(|tx| self.reply(tx, now, from.fingerprint(), &name, request, server))?;
-        if server && request.wants_restart {
-            reply.postpones_restart = !self.permit_restart(now, &name)?;
-        }
-        if server {
-            reply.workloads = self.exchange_workloads(now, &name, from.fingerprint(), request)?;
-        }
-        Ok(reply)
-    }
-
-    /// Returns whether this server may restart k3s now. If so, it holds the permit.
-    fn permit_restart(&mut self, now: Now, name: &NodeName) -> Result<bool, StoreError> {
-        self.write(now, |step| match step.cluster.may_begin(&step.moment()?, name, Disruption::Reboot) {
-            Ok(()) => step.handle(Event::Restarts(name)).map(|()| true),
-            Err(_) => Ok(false),
-        })
-    }
-
-    fn reply(
-        &self,
-        tx: &mut Tx,
-        now: Now,
-        key: Fingerprint,
-        name: &NodeName,
-        request: &SyncRequest,
-        server: bool,
-    ) -> Result<SyncReply, StoreError> {
-        let (cx, seen) = (&self.cx, &request.seen);
-        let nonce = request.clock_nonce.filter(|_| now.clock);
-        // Each step of a server's change needs a new report from every server.
-        let is_awaited = server && self.cluster.record().change.is_some();
-        let mut reply = SyncReply {
-            next_ms: if is_awaited { BUSY_MS } else { next_ms(&request.status) },
-            clock: nonce.map(|nonce| cx.sign(&Clock { unix_ms: now.unix_ms, nonce })),
-            node: self.seen_by_servers(now, name),
-            http_port: Some(SavedHttpPort::read(tx)?.number),
-            ..SyncReply::default()
-        };
-        let ForNode { grant, mut commands } = self.cluster.answer(&cx.moment(tx, now)?, name);
-        if self.is_cloned(now, key) {
-            commands.retain(|(_, row)| row.action != Action::Reboot { reinstall: true });
-        }
-        let sign = |(fence, CommandRow { node, action, expires_at, boot }): (Number, CommandRow)| {
-            cx.sign(&Command { fence, node, key, action, expires_at, boot })
-        };
-        if self.alarms.frozen(tx, now)?.is_some() {
-            // For `muster cluster stop --force`. Nothing drops expired commands while frozen.
-            let is_due = |row: &CommandRow| {
-                matches!(row.action, Action::ShutDown | Action::EndVolumeUsers { .. })
-                    && row.expires_at >= now.unix_ms / 1000
-            };
-            reply.commands = commands.into_iter().filter(|(_, row)| is_due(row)).map(sign).collect();
-            return Ok(reply);
-        }
-        // The removal of an operator must also reach the nodes that get no manifest.
-        reply.roster = self.roster.newer_than(cx, tx, seen.roster)?;
-        // An install with another name, role or address gets no manifest. It can only be sent back to the installer.
-        let later = self.observed.later_installs.identities.get(name).map(|it| &it.name);
-        // The quorum was not checked for a member that the store does not know as one.
-        if later.is_some_and(|later| later != name || !server)
-            && request.server.as_ref().is_some_and(|it| it.own.is_some() || it.unit == "active")
-        {
-            return Ok(reply);
-        }
-        if let Some(former) = machine_row(tx, name)?.former_name(request.installed).or(later) {
-            let allowed = commands.into_iter().filter(|(_, row)| {
-                matches!(row.action, Action::StopK3s | Action::Reboot { .. } | Action::ShutDown)
-            });
-            reply.commands = allowed
-                .map(|(fence, row)| sign((fence, CommandRow { node: former.clone(), ..row })))
-                .collect();
-            return Ok(reply);
-        }
-        reply.restored =
-            self.cluster.record().restore.as_ref().map(|last| cx.sign(&Restored { fence: last.fence }));
-        reply.backup = self.backups.offered();
-        reply.backup_is_current = Some(self.backups.report(tx, now)?.warning.is_none());
-        reply.may_restart_k3s = self.cluster.may_restart_k3s(&cx.moment(tx, now)?, name);
-        if !self.observed.withheld_manifests.contains(name) {
-            let manifest = manifest(cx, tx, now, self.cluster.record(), name, seen.manifest)?;
-            reply.manifest = manifest.ok().and_then(|manifest| manifest.newer_than(seen.manifest));
-        }
-        // The manifest names the k3s that can read the snapshot, so it must arrive first.
-        let grant = grant.filter(|(_, start)| {
-            !matches!(start, Start::Restore { .. })
-                || reply.manifest.is_none()
-                || request.status.manifest.is_none()
-        });
-        reply.grant = grant.map(|(fence, start)| cx.sign(&Grant { fence, node: name.clone(), key, start }));
-        reply.commands = commands.into_iter().map(sign).collect();
-        if request.lacks_logins {
-            reply.logins = logins_for(tx, &cx.config, key)?;
-        }
-        // A k3s that runs has its tokens on disk, so they need not be sent again.
-        if request.status.evidence.k3s.as_ref().is_none_or(|k3s| k3s.unit != "active") {
-            reply.boxes = secrets::for_node(tx, key, server)?;
-        }
-        Ok(reply)
-    }
-
-    /// This machine's Node, from the newest report of a server that lists it.
-    pub(super) fn seen_by_servers(&self, now: Now, name: &NodeName) -> Option<NodeSeen> {
-        let mut fresh: Vec<_> = self.cluster.recent_reports(now.mono_ms, SILENT_MS).collect();
-        fresh.sort_by_key(|latest| std::cmp::Reverse(latest.at_ms));
-        fresh.iter().find_map(|latest| latest.report.nodes.iter().find(|node| node.name == *name)).cloned()
     }
 }
 
@@ -394,136 +226,4 @@ fn admitted_hello(
         step.handle(Event::ReachedInstaller(name))?;
     }
     Ok(answer)
-}
-
-/// Saves the report and gives it to the controller. Tells whether the node counts as a server.
-fn admitted_sync(
-    step: &mut Transaction<'_>,
-    requester: &Requester,
-    request: &SyncRequest,
-    name: &NodeName,
-) -> Result<bool, CoreError> {
-    let (cx, now, tx) = (step.cx, step.now, &mut *step.tx);
-    step.observed.note_status(&cx.config, tx, now, requester, name, &request.status)?;
-    note_seen(tx, now, requester, name, |row| {
-        row.installed |=
-            request.installed.is_some() || request.status.adopted && request.status.manifest.is_some();
-        row.adopted = request.status.adopted;
-        // Its next network boot gets this boot image, so one that is still on trial does not count.
-        let kept = request.status.systems.as_ref().filter(|has| !has.on_trial).map(|has| has.running.id);
-        if let (Some(marker), Some(kept)) = (&mut row.marker, kept) {
-            (marker.uki, marker.image) = (kept.uki, kept.image);
-        }
-    })?;
-    if let Some((versions, machine)) =
-        pinned::take_former(tx, requester.fingerprint())?.zip(cx.config.machine(name))
-    {
-        hold_for_install(tx, &cx.config, machine)?;
-        update(tx, name, |row| row.versions = Some(versions))?;
-    }
-    let failed_update = failed_updates::note(tx, now, name, &request.status)?;
-    if let Some(number) = request.installed {
-        orders::close(tx, now, cx.trust.cluster, name, requester.fingerprint(), number)?;
-    }
-    let is_former = machine_row(tx, name)?.former_name(request.installed).is_some();
-    let server = !is_former && is_server(&cx.config, tx, name)?;
-    if server {
-        request.boxes.iter().try_for_each(|sealed| secrets::keep(cx, tx, now, requester, name, sealed))?;
-        request.logins.iter().try_for_each(|login| keep_login(cx, tx, requester, login))?;
-    } else if !request.boxes.is_empty() {
-        let what = "its sealed secrets were not relayed: only installed servers generate tokens";
-        events::note(tx, now.unix_ms, name.as_str(), what, None)?;
-    }
-    step.alarms.compare_numbers(cx, tx, now, name, server, (&request.seen, request.installed))?;
-    let is_worker = cx.config.machine(name).is_some_and(|machine| machine.role == Role::Worker);
-    if (server || is_worker)
-        && let Some(foreign) = step.alarms.first_reports.take_foreign_number(requester.fingerprint())
-    {
-        if server {
-            freeze_for_foreign_number(tx, now, name, foreign)?;
-        } else {
-            skip_used_numbers(cx, tx, foreign.heard)?;
-            renumber_statements(tx, name)?;
-        }
-    }
-    if is_worker && cx.config.servers().all(|it| step.cluster.servers().contains_key(&it.name)) {
-        skip_used_numbers(cx, tx, request.seen.newest())?;
-    }
-    let report = match is_worker || is_former {
-        true => {
-            let k3s = request.status.evidence.k3s.as_ref();
-            let unit = k3s.map_or_else(String::new, |k3s| k3s.unit.clone());
-            let k3s_version = k3s.map(|k3s| k3s.version.clone());
-            Some(ServerReport { unit, k3s_version, ..ServerReport::blank() })
-        }
-        false => request.server.clone().filter(|_| server),
-    };
-    let facts = (report.is_some() && !is_worker).then(|| step.facts()).transpose()?;
-    let latest = report.map(|report| {
-        Arc::new(LastReport {
-            at_ms: now.mono_ms,
-            key: requester.fingerprint(),
-            boot: request.status.boot,
-            report,
-            wants_grant: request.wants_grant && !is_former,
-            held: request.held,
-            prepared: request.prepared.clone(),
-            systems: request.status.systems.clone(),
-            installation: request.installed.unwrap_or_default(),
-            is_former,
-            seen_fence: request.seen.fence,
-            faults: request.status.conditions().into_iter().filter(|it| it.is_blocking()).collect(),
-        })
-    });
-    if let Some(failed) = failed_update.filter(|it| !it.suspects.is_empty()) {
-        step.handle(Event::UpdateFailed { node: name, system: failed.system })?;
-    }
-    step.follow_later_upgrade(name, request)?;
-    step.repeat_lost_upgrade(name)?;
-    let gate = request.server.as_ref().map_or(&GateRecord::Fresh, |it| &it.record);
-    step.end_finished_reinstall(name, request.installed, gate)?;
-    step.end_restored_change(name, |change| request.installed < Some(change.fence))?;
-    let results = &request.results;
-    let reaches_server = request.status.evidence.balancer == Some(true);
-    step.handle(Event::Report { node: name, results, latest, facts: facts.as_ref(), reaches_server })?;
-    if step.cluster.has_unbound_commands(name) {
-        step.handle(Event::Fetches { node: name, boot: request.status.boot })?;
-    }
-    if !is_former && step.frozen()?.is_none() && !step.observed.later_installs.identities.contains_key(name) {
-        let recent_status = &|name: &NodeName| step.observed.recent_status(name, now, REPORT_LIFETIME_MS);
-        SettingsRollout { cx, cluster: step.cluster, now, recent_status }.advance(step.tx, name)?;
-    }
-    Ok(server)
-}
-
-fn unadmitted_sync(
-    step: &mut Transaction<'_>,
-    requester: &Requester,
-    request: &SyncRequest,
-) -> Result<(), StoreError> {
-    let (cx, now, tx) = (step.cx, step.now, &mut *step.tx);
-    let claimed = request.status.node.clone().filter(|name| cx.config.machine(name).is_some());
-    let known = step.observed.name(tx, requester)?.filter(|name| cx.config.machine(name).is_some());
-    // Its entry may have been renamed since. Then it runs at the address of an admitted node.
-    let rival =
-        match cx.config.machines.iter().find(|it| it.ip().is_some() && it.ip() == request.status.address) {
-            Some(machine) => machine_row(tx, &machine.name)?.admitted.map(|_| machine.name.clone()),
-            None => None,
-        };
-    let Some(name) = claimed.or(known).or(rival) else { return Ok(()) };
-    step.alarms.compare_numbers(cx, tx, now, &name, false, (&request.seen, request.installed))?;
-    if let Some(mac) = cx.config.machine(&name).and_then(|machine| machine.macs.first()) {
-        let why = "it is running, but its key is not admitted here";
-        keys::note_pending(tx, now, requester, &name, (*mac, request.status.detected), why)?;
-    }
-    step.observed.note_name(requester.fingerprint(), &name);
-    // A machine that waits in the installer has the declared MAC address, so the status is about that one.
-    if step.observed.claimants(&name, now).any(|it| it.key != requester.fingerprint()) {
-        return Ok(());
-    }
-    step.observed.note_status(&cx.config, tx, now, requester, &name, &request.status)
-}
-
-fn next_ms(status: &Status) -> u32 {
-    if status.step.is_some() { BUSY_MS } else { WAIT_MS }
 }

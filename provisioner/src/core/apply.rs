@@ -24,6 +24,7 @@ use crate::machines::known::machine_row;
 use crate::machines::settings_rollout::FAILURE_HINT;
 use crate::machines::upgrade_options::note_upgrade_options;
 use crate::machines::{data_disks, ineffective, keys, pinned, recipes, registries};
+use crate::recovery::resync;
 use crate::store::rows::{APPLIED, AppliedRow, HELD_IDENTITIES, HELD_IDENTITIES_KEY};
 use crate::store::{Read, Store, StoreError, events};
 use crate::workloads::stored::StoredWorkloads;
@@ -115,6 +116,7 @@ pub(super) struct PlannedConfig {
     /// Machines that are no longer declared, and never were in a cluster.
     dropped: Vec<NodeName>,
     force: bool,
+    releases: bool,
     workloads: Option<PlannedWorkloads>,
 }
 
@@ -258,7 +260,9 @@ impl Core {
             return Err(Refusal::Changing(change.node.clone(), change.work.clone()).into());
         }
         let workloads = self.plan_workloads(now, &new, ask, &mut plan)?;
-        Ok(PlannedConfig { new, plan, dropped, force: ask.force, workloads })
+        let releases = ask.overwrite.applies_to(&plan.edits);
+        plan.warnings.extend(resync::warn_of_kept_manifests(&view, &new, releases)?);
+        Ok(PlannedConfig { new, plan, dropped, force: ask.force, releases, workloads })
     }
 
     /// Lets the nodes that a reinstall can change keep their identities. `edits::refusals` decides about the others.
@@ -295,7 +299,7 @@ pub(super) fn save_config(
     by: OperatorId,
     planned: &PlannedConfig,
 ) -> Result<(), StoreError> {
-    let PlannedConfig { new, plan, dropped, force, workloads } = planned;
+    let PlannedConfig { new, plan, dropped, force, releases, workloads } = planned;
     let unix_ms = step.now.unix_ms;
     remember_applied(step.tx)?;
     step.tx.put(
@@ -323,6 +327,9 @@ pub(super) fn save_config(
         keys::forget_undeclared(step.tx, name)?;
         // Its last report must not count if the name is declared again.
         step.handle(Event::NewKey(name))?;
+    }
+    if *releases {
+        resync::release(step.tx)?;
     }
     pinned::force(step.tx, *force)?;
     let what = format!("applied a new cluster.toml: {}", counted(plan.edits.len(), "change"));

@@ -13,6 +13,7 @@ use crate::machines::erasure::{
 use crate::machines::error::{EraseRefusal, MachineError};
 use crate::machines::known::machine_row;
 use crate::machines::manifest::VALID_S;
+use crate::machines::manifest::renumber_roster;
 use crate::status::teardown::RESTART_TIMEOUT_MS;
 use crate::store::rows::{ERASURES, erasure_key};
 use crate::store::{Read, StoreError, events};
@@ -106,6 +107,7 @@ impl Core {
             waiting.retain(|row| row.target.node == *name && !row.state.is_done());
             for row in &waiting {
                 tx.delete(ERASURES, &erasure_key(row.target.key))?;
+                renumber_roster(tx)?;
                 events::note(tx, now.unix_ms, name.as_str(), "erase cancelled", Some(by.key))?;
             }
             Ok(!waiting.is_empty())

@@ -4,7 +4,7 @@
 //! `serve` passes each request on, with the time. The answer is saved before it is returned. Nothing here waits for I/O
 //! other than the store's.
 
-/// The requests of agents: hello, claim, report and sync.
+/// The requests of boot images: hello, claim and report.
 mod agents;
 /// Connects the notifier to the status and the store.
 mod alerts;
@@ -12,18 +12,16 @@ mod alerts;
 pub mod apply;
 /// Withholds orders from cloned nodes.
 mod clones;
+/// Corrects the store by what a node reports.
+mod corrections;
 /// The discovery window.
 mod discovery;
 /// Withdraws what an operation has left in the store.
 mod ending;
 /// Erases removed nodes.
 mod erase;
-/// A server's first manifest after a restore.
-mod first_manifest;
 /// Gives a node its new name, role or address.
 mod identity;
-/// Recognises installs that are newer than a restored backup.
-mod later_installs;
 /// Replaces, removes, drains and restarts nodes.
 pub mod node_action;
 /// The other requests of operators.
@@ -36,6 +34,8 @@ mod reinstall;
 mod retired;
 /// Pauses, resumes and retries rollouts.
 mod rollouts;
+/// Answers the reports of running nodes.
+mod sync;
 /// Brings a new system to the nodes.
 pub mod systems;
 /// Begins, cancels and finishes the teardown of the cluster.
@@ -68,7 +68,7 @@ use crate::status::snapshots::copies;
 use crate::store::artifacts::ServedFile;
 use crate::store::operators::find_access;
 use crate::store::rows::{COMMANDS, COUNTERS, HOME};
-use crate::store::{Read, StoreError};
+use crate::store::{Read, StoreError, events};
 use crate::workloads::dispatch::Dispatcher;
 use muster_protocol::keys::PublicKey;
 use muster_protocol::roster::Access;
@@ -114,7 +114,7 @@ impl Core {
         let commands = commands.filter_map(|(key, row)| Some((key.parse().ok()?, row))).collect();
         let mut cluster = Controller::new(view.decoded("membership")?.unwrap_or_default(), commands);
         cluster.set_trials(&list_trials(&view)?);
-        Ok(Self {
+        let mut core = Self {
             alarms: Alarms::load(&cx, &view)?,
             notifier: Notifier::load(&view, cx.state_dir().webhook())?,
             cx,
@@ -127,7 +127,10 @@ impl Core {
             backups: Backups::default(),
             snapshots: SnapshotWatch::default(),
             workloads: Dispatcher::default(),
-        })
+        };
+        let unix_ms = events::of(&view, events::CLUSTER)?.pop().map_or(0, |last| last.at_unix_ms);
+        core.write(Now { mono_ms: 0, unix_ms, clock: false }, |step| step.end_old_changes())?;
+        Ok(core)
     }
 
     pub fn context(&self) -> &Context {

@@ -10,6 +10,7 @@ use crate::config::checked::MachineConfig;
 use crate::context::{Now, OperatorId};
 use crate::machines::error::{MachineError, declared};
 use crate::machines::known::{ignores_data_disks, machine_row};
+use crate::machines::manifest::renumber_roster;
 use crate::machines::orders::{self, newest_order};
 use crate::machines::reinstall::{can_install, lost_disk};
 use crate::status::live::SILENT_MS;
@@ -128,6 +129,9 @@ impl Core {
                 remember_hardware(step, name)?;
                 admit_key(step, by, name, key)?;
             }
+            if ask.action == NodeAction::Cancel {
+                renumber_roster(step.tx)?;
+            }
             let unsaved = step.cluster.request(&step.moment()?, &request)?;
             plan.steps.extend(unsaved.notes().iter().map(|note| match note {
                 CancelNote::HasLeft if installs => CancelNote::Installs.to_string(),
@@ -148,6 +152,7 @@ impl Core {
         let what = "the order to install it is withdrawn";
         self.write(now, |step| {
             orders::withdraw_unclaimed(step.cx, step.tx, name)?;
+            renumber_roster(step.tx)?;
             events::note(step.tx, now.unix_ms, name.as_str(), what, Some(by.key))?;
             Ok(NodePlan { steps: vec![what.into()], ..NodePlan::default() })
         })

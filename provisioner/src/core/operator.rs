@@ -19,6 +19,7 @@ use crate::context::{Now, OperatorId};
 use crate::machines::error::{MachineError, declared};
 use crate::machines::keys;
 use crate::machines::known::{machine_row, update};
+use crate::machines::manifest::renumber_roster;
 use crate::machines::orders::{InstallCase, InstallTarget};
 use crate::recovery::backup::report::failure_text;
 use crate::recovery::backup::{BackupError, higher};
@@ -93,6 +94,9 @@ impl Core {
         let keeper = matches!(request, Request::Abandon(_)).then(|| self.find_snapshot_keeper()).flatten();
         self.write(now, |step| {
             let unsaved = step.cluster.request(&step.moment()?, request)?;
+            if matches!(request, Request::Unlock | Request::Pause(_)) {
+                renumber_roster(step.tx)?;
+            }
             match keeper {
                 Some(worker) => Err(Refusal::Restorable(worker).into()),
                 None => Ok(step.save(Some(by.key), unsaved)?),
@@ -200,7 +204,7 @@ impl Core {
             (self.alarms.list_generations_ahead(own), now.unix().saturating_sub(self.cx.trust.build_epoch));
         let needed = (!ahead.is_empty()).then(|| higher(own.generation, &ahead, age_s));
         self.write(now, |step| match thaw(step.tx, now, by, needed)? {
-            true => Ok(step.handle(Event::Thawed)?),
+            true => Ok(step.end_old_changes()?),
             false => Err(OperatorError::NotFrozen),
         })
     }

@@ -13,6 +13,7 @@ use crate::machines::window::Window;
 use crate::machines::{keys, pinned};
 use crate::recovery::freeze::{Alarms, Frozen};
 use crate::status::observed::Observed;
+use crate::store::resync::list_standings;
 use crate::store::rows::{COMMANDS, COUNTERS, SEALED_SECRETS, number_key};
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::gpu::GpuSeen;
@@ -58,6 +59,7 @@ impl Core {
                 new_config,
             })?;
             next.set_trials(&list_trials(tx)?);
+            next.set_standings(list_standings(tx)?);
             Ok::<_, E>(result)
         })?;
         *cluster = next;
@@ -149,13 +151,15 @@ impl<'a> Transaction<'a> {
             .then_some([maintenance::RUNTIME_CLASS, maintenance::RUNTIME_CLASS_ALIAS]);
         let dns = (config.servers().count() > 1 && !config.disables("coredns"))
             .then_some(maintenance::DNS_REPLICAS);
+        let mut labels = labels::of_nodes(config, has_kata, has_gpu);
+        labels.retain(|it| self.cluster.standing(&it.node).is_none());
         Ok(Facts {
             frozen: self.frozen()?.map(|why| why.to_string()),
             nonce,
             has_pending_settings: !list_behind(self.tx, config)?.is_empty(),
             versions: pinned::installed(self.tx, config)?,
             force: pinned::is_forced(self.tx)?,
-            labels: labels::of_nodes(config, has_kata, has_gpu),
+            labels,
             addons: kata.into_iter().flatten().chain(dns).chain(gpu).collect(),
             without_kvm: machines
                 .iter()

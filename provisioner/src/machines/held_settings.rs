@@ -7,14 +7,16 @@ use super::settings::{HELD_PREFIX, declared_settings, held_key, kept_settings};
 use super::settings_trials::{
     delete_trial, edit_failures, list_failures, list_trials, list_unproven, pass_on_retry,
 };
+use crate::cluster::permit::Disruption;
 use crate::cluster::phases::UpgradePhase;
 use crate::cluster::record::Record;
 use crate::cluster::subnet_move::may_move_servers;
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::rows::TriedSettings;
 use crate::store::rows::{HELD_SETTINGS, MachineRow};
-use crate::store::{Read, StoreError, Tx, generation};
+use crate::store::{Read, StoreError, Tx};
 use muster_protocol::ids::NodeName;
+use muster_protocol::manifest::Manifest;
 use muster_protocol::staged::{SettingsGroup, StagedSettings};
 
 /// What this machine's manifest says.
@@ -94,31 +96,57 @@ pub(super) fn hold(
 
 /// Call this before `new` replaces the configuration, so that it does not reach all nodes at once.
 pub fn hold_current(tx: &mut Tx, old: &Config, new: &Config, record: &Record) -> Result<(), StoreError> {
-    // A store from a backup may not know of an install, or even of the cluster.
-    let is_restored = generation(tx)? > 0 && old.missing_servers() == 0;
     // Without a cluster, there is nothing to keep running. Each agent still protects its own node.
-    if !record.has_begun() && list_failures(tx)?.is_empty() && !is_restored {
+    if !record.has_begun() && list_failures(tx)?.is_empty() && !record.is_unconfirmed {
         return Ok(());
     }
     for machine in &new.machines {
         let row = machine_row(tx, &machine.name)?;
         // One that is being installed has its manifest already.
-        let Some(before) = old
-            .machine(&machine.name)
-            .filter(|_| row.installed || row.versions.is_some() || is_restored && !row.is_removed())
+        let Some(before) = old.machine(&machine.name).filter(|_| row.installed || row.versions.is_some())
         else {
             continue;
         };
-        let mut settings = kept_settings(tx, old, before, &row)?;
-        // The old ones may be in a subnet that is gone, and no rollout begins before the nodes work.
-        if may_move_servers(record) {
-            let declared = declared_settings(new, machine, &row);
-            settings.dns = declared.dns;
-            settings.registration = declared.registration;
-        }
-        hold(tx, new, machine, settings)?;
+        hold_running(tx, new, record, machine, kept_settings(tx, old, before, &row)?)?;
     }
     forget_withdrawn_failures(tx, new)
+}
+
+fn hold_running(
+    tx: &mut Tx,
+    config: &Config,
+    record: &Record,
+    machine: &MachineConfig,
+    mut settings: StagedSettings,
+) -> Result<(), StoreError> {
+    // The old ones may be in a subnet that is gone, and no rollout begins before the nodes work.
+    if may_move_servers(record) {
+        settings.dns.clone_from(&config.network.dns);
+        settings.registration = config.k3s.registration.clone();
+    }
+    hold(tx, config, machine, settings)
+}
+
+/// The node holds what its own manifest says, whatever the store has believed.
+pub fn hold_shown(
+    tx: &mut Tx,
+    config: &Config,
+    record: &Record,
+    machine: &MachineConfig,
+    shown: &Manifest,
+) -> Result<(), StoreError> {
+    let row = machine_row(tx, &machine.name)?;
+    let (believed, mut settings) = (kept_settings(tx, config, machine, &row)?, StagedSettings::of(shown));
+    // An agent ignores the options of a version to which it has not switched.
+    if row.versions.as_ref().is_some_and(|has| has.k3s != shown.k3s.version) {
+        settings.copy_group(SettingsGroup::K3s, &believed);
+    }
+    hold_running(tx, config, record, machine, settings)?;
+    if kept_settings(tx, config, machine, &row)? == believed {
+        Ok(())
+    } else {
+        delete_trial(tx, &machine.name)
+    }
 }
 
 /// Call this before the versions are saved that this node has switched to. It keeps the options that came with them.
@@ -162,6 +190,9 @@ pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -
     for unproven in list_unproven(tx, config)?.into_iter().chain(list_failures(tx)?) {
         unproven.change().withhold(&mut settings, None);
     }
+    if row.versions.is_none() {
+        withhold_paused(tx, config, &mut settings)?;
+    }
     drop_failed_values(tx, &mut settings, &[&declared])?;
     if k3s == config.k3s.version {
         drop_deleted_arguments(tx, config, &declared, &mut settings)?;
@@ -171,7 +202,26 @@ pub fn hold_for_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -
     hold(tx, config, machine, settings)
 }
 
-/// Call this for a node whose install the store has missed. Nothing has kept the failed values from it.
+/// Takes out the values that a pause keeps from a server.
+fn withhold_paused(
+    view: &impl Read,
+    config: &Config,
+    settings: &mut StagedSettings,
+) -> Result<(), StoreError> {
+    let is_paused =
+        view.decoded::<Record>("membership")?.is_some_and(|it| it.pauses.hold(Disruption::Settings));
+    for server in config.servers().filter(|_| is_paused) {
+        let row = machine_row(view, &server.name)?;
+        let (previous, tried) =
+            (kept_settings(view, config, server, &row)?, declared_settings(config, server, &row));
+        TriedSettings { node: server.name.clone(), role: server.role, previous, tried }
+            .change()
+            .withhold(settings, None);
+    }
+    Ok(())
+}
+
+/// Call this for a node whose settings are unknown. It may lack the failed values.
 pub fn withhold_failures(tx: &mut Tx, config: &Config, machine: &MachineConfig) -> Result<(), StoreError> {
     for failure in list_failures(tx)?.iter().filter(|it| it.node != machine.name) {
         let mut settings = kept_settings(tx, config, machine, &machine_row(tx, &machine.name)?)?;

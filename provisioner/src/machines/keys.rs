@@ -12,11 +12,13 @@ use crate::cluster::reachable;
 use crate::cluster::record::{Cluster, Record};
 use crate::config::checked::{Config, Os};
 use crate::context::{Context, Now, OperatorId, Requester};
+use crate::recovery::later_installs::LaterProgress;
+use crate::store::resync::list_standings;
 use crate::store::rows::{
     AdmissionMethod, AdmittedKey, ERASURES, HELD_SETTINGS, KEYS, KeyRow, MACHINES, MachineRow, ORDERS,
     OrderState, PendingKey, WINDOW, erasure_key, number_key,
 };
-use crate::store::{Read, StoreError, Tx, events, generation};
+use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::class::{Class, classify};
 use muster_protocol::hello::Hello;
 use muster_protocol::ids::{Mac, NodeName, Role};
@@ -183,16 +185,6 @@ pub fn readmit(tx: &mut Tx, name: &NodeName, former: MachineRow) -> Result<bool,
     tx.put(MACHINES, name.as_str(), &former).map(|()| true)
 }
 
-/// How far an install that the backup lacks has come, by its own word.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LaterProgress {
-    /// It has no data of etcd.
-    BlankServer,
-    Starting,
-    /// Its k3s runs, so the cluster has accepted its node password.
-    Active,
-}
-
 /// Checks that this key may take the place of an installed machine's key. `replace` is `--replace-key`. With `later`, its
 /// machine was installed as this node after the backup.
 pub fn may_replace(
@@ -308,11 +300,10 @@ pub fn forget(tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
 /// Forgets a machine whose entry is gone, and that has never been in the cluster as far as the store knows.
 pub fn forget_undeclared(tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
     let unfinished = orders::newest_order(tx, name)?.filter(|row| row.state.is_open());
+    let is_unheard = list_standings(tx)?.contains_key(name);
     forget(tx, name)?;
-    // It may have been installed and have joined since the backup. These rows would say that it was removed.
-    if let Some(row) = unfinished
-        && row.order.number.generation < generation(tx)?
-    {
+    // It may have been installed and have joined. These rows would say that it was removed.
+    if let Some(row) = unfinished.filter(|_| is_unheard) {
         tx.delete(ORDERS, &number_key(row.order.number))?;
         tx.delete(MACHINES, name.as_str())?;
     }

@@ -18,8 +18,8 @@ use crate::config::checked::{Config, MachineConfig};
 use crate::context::{Context, Now};
 use crate::store::operators::read_operators;
 use crate::store::rows::SETTINGS_RETRIES;
-use crate::store::rows::{CURRENT, CurrentRow, KEYS, KeyRow};
-use crate::store::{Read, StoreError, Tx, generation};
+use crate::store::rows::{CURRENT, CurrentRow, KEYS, KeyRow, manifest_key};
+use crate::store::{Read, StoreError, Tx};
 use muster_protocol::class::{Class, DmiRule, classify};
 use muster_protocol::hello::{Answer, Wait, wait};
 use muster_protocol::ids::{Arch, Digest, NodeName, Number};
@@ -78,9 +78,8 @@ pub fn manifest(
     };
     let (row_key, content) = (manifest_key(name), Digest::of(&wire::encode(&manifest)));
     if let Some((saved, expires_at)) = saved(cx, tx, &row_key, content)?
-        // After an old copy of the store was put back, the node may have a later manifest with other content.
-&& (taken <= saved.number || taken > cx.moment(tx, now)?.newest)
-&& (saved.number == taken || expires_at > now.unix() + RENEW_S)
+        && (taken <= saved.number || taken > cx.moment(tx, now)?.newest)
+        && (saved.number == taken || expires_at > now.unix() + RENEW_S)
     {
         return Ok(Ok(saved));
     }
@@ -115,9 +114,7 @@ pub fn draft_manifest(
         let mut safe = staged.clone();
         drop_failed_values(view, &mut safe, &[&declared])?;
         if safe != staged {
-            // A manifest from a backup may have been followed by others.
-            let generation = generation(view)?;
-            match read_last_manifest(cx, view, name)?.filter(|it| it.number.generation == generation) {
+            match read_last_manifest(cx, view, name)? {
                 Some(last) => {
                     drop_failed_values(view, &mut staged, &[&declared, &StagedSettings::of(&last)])?
                 }
@@ -175,14 +172,19 @@ pub fn draft_manifest(
     }))
 }
 
-/// Gives this node's manifest and the roster new numbers when they are next sent.
-pub fn renumber_statements(tx: &mut Tx, name: &NodeName) -> Result<(), StoreError> {
-    tx.delete(CURRENT, &manifest_key(name))?;
+/// Lets every node learn a new number, by which a server exposes an older copy of the store.
+pub fn renumber_roster(tx: &mut Tx) -> Result<(), StoreError> {
     tx.delete(CURRENT, "roster")
 }
 
-fn manifest_key(name: &NodeName) -> String {
-    format!("manifest/{name}")
+/// It counts as the node's last manifest, and is never sent.
+pub fn save_shown_manifest(tx: &mut Tx, name: &NodeName, shown: &Signed<Manifest>) -> Result<(), StoreError> {
+    tx.delete(CURRENT, &manifest_key(name))?;
+    tx.put_signed(&manifest_key(name), &wire::encode(shown))
+}
+
+pub fn verify_manifest(cx: &Context, signed: &Signed<Manifest>) -> Option<Manifest> {
+    Some(signed.verify(SignedBy::Online(&cx.trust), &Recipient::default()).ok()?.into_inner())
 }
 
 /// The last manifest that was made for this node.
@@ -191,10 +193,7 @@ pub fn read_last_manifest(
     view: &impl Read,
     name: &NodeName,
 ) -> Result<Option<Manifest>, StoreError> {
-    let signed: Option<Signed<Manifest>> = view.decoded(&manifest_key(name))?;
-    Ok(signed.and_then(|it| {
-        Some(it.verify(SignedBy::Online(&cx.trust), &Recipient::default()).ok()?.into_inner())
-    }))
+    Ok(view.decoded(&manifest_key(name))?.and_then(|signed| verify_manifest(cx, &signed)))
 }
 
 /// Remembers the roster's number, and at which revision of the store it was built. Building it reads all machines, so

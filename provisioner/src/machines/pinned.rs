@@ -6,7 +6,7 @@ use crate::cluster::versions::{of_new_node, of_restore, wanted};
 use crate::config::checked::{Config, MachineConfig};
 use crate::store::rows::FORMER_VERSIONS;
 use crate::store::rows::{COUNTERS, MachineRow};
-use crate::store::{Read, StoreError, Tx, generation};
+use crate::store::{Read, StoreError, Tx};
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::manifest::Versions;
@@ -59,10 +59,6 @@ pub fn pin_install(tx: &mut Tx, config: &Config, machine: &MachineConfig) -> Res
 
 /// Call this before `config` is replaced, so that the new one does not change what the nodes run.
 pub fn pin_all(tx: &mut Tx, config: &Config) -> Result<(), StoreError> {
-    // A backup may lack an install, and `config` may be newer than that. The node's next report tells its k3s.
-    if generation(tx)? > 0 {
-        return Ok(());
-    }
     let mut all = installed(tx, config)?.into_iter();
     all.try_for_each(|(name, versions)| update(tx, &name, |row| row.versions = Some(versions)))
 }

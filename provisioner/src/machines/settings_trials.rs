@@ -5,14 +5,12 @@ use super::settings::kept_settings;
 use crate::config::checked::Config;
 use crate::store::rows::SETTINGS_RETRIES;
 use crate::store::rows::{
-    FAILED_SETTINGS, FAILED_SETTINGS_KEY, SETTINGS_TRIAL, SettingsTrialRow, TriedSettings,
+    FAILED_SETTINGS, FAILED_SETTINGS_KEY, SETTINGS_TRIAL, SettingsTrialRow, TRIAL_KEY, TriedSettings,
 };
 use crate::store::{Read, StoreError, Tx};
 use muster_protocol::ids::NodeName;
 use muster_protocol::staged::{SettingsGroup, StagedSettings};
 
-/// The key of the first trial. That of a repair beside it continues with the node's name.
-const TRIAL_KEY: &str = "settings-trial";
 pub(super) const LAST_RETRY_KEY: &str = "settings-retry";
 const PAST_FAILURES_KEY: &str = "failed-settings/past";
 const MAX_PAST_FAILURES: usize = 8;

@@ -5,8 +5,9 @@
 
 use super::first_reports::{FirstReports, ForeignNumber};
 use super::renumber::withdraw_unbegun_orders;
+use super::resync;
 use crate::context::{Context, Now, OperatorId};
-use crate::store::rows::{COUNTERS, CURRENT, FROZEN, FrozenRow};
+use crate::store::rows::{COUNTERS, FROZEN, FrozenRow};
 use crate::store::{Read, StoreError, Tx, events, generation, highest};
 use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::hello::HighestSeen;
@@ -16,6 +17,8 @@ use muster_protocol::ids::{NodeName, Number};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+/// The event of a thaw. Those after it name what the thaw has stopped.
+pub const THAWED: &str = "thawed manually";
 /// Nothing else brings back what the old copy does not know.
 const NEWEST: &str = "hint: stop muster serve and put the newest copy of store.redb back; if there is none, muster cluster thaw";
 /// Another provisioner counts as alive this long after its last proof.
@@ -158,14 +161,13 @@ pub fn thaw(tx: &mut Tx, now: Now, by: OperatorId, needed: Option<u32>) -> Resul
     let Some(generation) = frozen.as_ref().map(|it| it.heard.generation.saturating_add(1)).max(needed) else {
         return Ok(false);
     };
-    tx.put(COUNTERS, "generation", &u64::from(generation))?;
-    // Manifests and the roster get new numbers, or no node would take them.
-    tx.delete_all(CURRENT, "")?;
+    // An old copy may have given numbers again, so only its own last manifests are known.
+    resync::begin(tx, Number::default(), generation)?;
     withdraw_unbegun_orders(tx)?;
     // The row stays, so that the same node does not freeze the store again.
     if let Some(frozen) = frozen {
         tx.put(FROZEN, "frozen", &FrozenRow { thawed: true, ..frozen })?;
     }
-    events::note(tx, now.unix_ms, events::CLUSTER, "thawed manually", Some(by.key))?;
+    events::note(tx, now.unix_ms, events::CLUSTER, THAWED, Some(by.key))?;
     Ok(true)
 }

@@ -2,12 +2,18 @@
 
 /// The encrypted backup that all nodes keep, and how a new provisioner is made from it.
 pub mod backup;
+/// Compares a node's report with the store.
+pub mod compare;
 /// Finds numbers that a node cannot have from this store.
 pub mod first_reports;
 /// Stops installs and joins if the store is an old copy or a second provisioner runs.
 pub mod freeze;
+/// The installs that the store lacks.
+pub mod later_installs;
 /// Gives new numbers to unfinished orders and changes after a restore.
 pub mod renumber;
+/// What a restore and a thaw share.
+pub mod resync;
 /// Replaces the online key.
 pub mod rotation;
 /// Finds the nodes' copies of etcd's snapshot.

@@ -82,6 +82,7 @@ impl Sources<'_> {
             observed.extend(self.check_membership(&view, now, machine, &row, &part)?);
             observed.extend(self.check_identity(&view, now, &machine.name, &row)?);
             observed.extend(self.check_agent(machine, &part));
+            observed.extend(self.check_start(now, &machine.name));
             observed.extend(self.check_http_port(&view, machine)?);
             observed.extend(self.alarms.describe_ahead(self.cx, &view, &machine.name)?);
             observed.extend(new_settings.remove(&machine.name));

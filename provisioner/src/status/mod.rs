@@ -20,8 +20,6 @@ mod erasures;
 pub mod explain;
 /// Whether the cluster is healthy.
 pub mod health_check;
-/// Installs that are newer than a restored backup.
-pub mod later_installs;
 /// The last status of each machine, in memory.
 pub mod live;
 /// Which conditions a machine shows.

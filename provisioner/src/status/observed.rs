@@ -2,7 +2,6 @@
 
 use super::boot_log::BootLog;
 use super::clones::Clones;
-use super::later_installs::LaterInstalls;
 use super::live::{LiveStatus, SILENT_MS};
 use super::retired::RetiredMachines;
 use super::timeline::{self, Traces};
@@ -14,12 +13,13 @@ use crate::boot::seen::{UndeclaredMachine, UndeclaredMachines};
 use crate::config::checked::{Config, MachineConfig};
 use crate::context::{Now, Requester};
 use crate::machines::known::{machine_row, name_of};
+use crate::recovery::later_installs::LaterInstalls;
 use crate::store::rows::{BootTrace, MachineRow, TIMELINES};
 use crate::store::{Read, Store, StoreError, Tx};
 use muster_protocol::ids::{Mac, NodeName, Number};
 use muster_protocol::keys::Fingerprint;
 use muster_protocol::status::Status;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 pub const NEWER_AGENT: &str = "its agent is newer than this muster: update muster";
@@ -35,8 +35,6 @@ pub struct Observed {
     pub clones: Clones,
     pub later_installs: LaterInstalls,
     pub retired: RetiredMachines,
-    /// The servers whose first manifest after a restore waits for the permit.
-    pub withheld_manifests: BTreeSet<NodeName>,
     /// The newest roster that each admitted key has confirmed.
     pub rosters: BTreeMap<Fingerprint, Number>,
     /// Until when a teardown waits for each machine's next message, on the monotonic clock.
@@ -216,7 +214,6 @@ impl Observed {
     pub fn forget(&mut self, name: &NodeName) {
         self.live.remove(name);
         self.claimants.remove(name);
-        self.withheld_manifests.remove(name);
         self.later_installs.identities.remove(name);
     }
 }

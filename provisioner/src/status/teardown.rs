@@ -1,7 +1,6 @@
 //! Describes a teardown: its plan before the confirmation, and then each machine's progress.
 
 use super::describe::Sources;
-use super::later_installs::LaterKey;
 use super::live::SILENT_MS;
 use crate::api::erase::EraseState;
 use crate::api::status::ClusterStatus;
@@ -12,6 +11,7 @@ use crate::api::teardown::{
 };
 use crate::context::Now;
 use crate::machines::teardown::{UNKNOWN_DISK, find_teardown_targets, list_former_disks};
+use crate::recovery::later_installs::LaterKey;
 use crate::store::rows::{ERASURES, erasure_key};
 use crate::store::teardown::{TeardownJob, TeardownRow};
 use crate::store::{Read, StoreError};

@@ -27,6 +27,8 @@ pub mod operators;
 pub mod partial;
 /// Opens files that an unprivileged user may have replaced.
 pub mod regular;
+/// Which nodes may know more than this store.
+pub mod resync;
 /// The types of the rows.
 pub mod rows;
 /// Reads and writes all rows, for the backup.
@@ -385,6 +387,10 @@ impl Tx {
     pub fn put_signed(&mut self, key: &str, bytes: &[u8]) -> Result<(), StoreError> {
         self.changed = true;
         self.set(SIGNED.name, key, Some(bytes))
+    }
+
+    pub fn delete_signed(&mut self, key: &str) -> Result<(), StoreError> {
+        self.delete(SIGNED, key)
     }
 
     pub fn delete<T>(&mut self, table: Table<T>, key: &str) -> Result<(), StoreError> {

@@ -9,7 +9,7 @@ use crate::config::identity::IdentityChange;
 use muster_protocol::class::Class;
 use muster_protocol::grant::Action;
 use muster_protocol::hello::MarkerSummary;
-use muster_protocol::ids::{ClusterId, Digest, InstanceId, Mac, NodeName, Number, Role};
+use muster_protocol::ids::{ClusterId, Digest, InstanceId, Mac, NodeName, Number, Role, Word};
 use muster_protocol::inventory::{DiskId, Inventory};
 use muster_protocol::keys::{Fingerprint, PublicKey};
 use muster_protocol::manifest::Versions;
@@ -73,6 +73,7 @@ pub const HELD_IDENTITIES: Table<Vec<IdentityChange>> = Table::new("applied");
 pub const HELD_IDENTITIES_KEY: &str = "held-identities";
 /// Key: `settings-trial`; for further ones, with `/` and the node's name.
 pub const SETTINGS_TRIAL: Table<SettingsTrialRow> = Table::new("applied");
+pub const TRIAL_KEY: &str = "settings-trial";
 pub const FAILED_SETTINGS: Table<Vec<TriedSettings>> = Table::new("applied");
 pub const FAILED_SETTINGS_KEY: &str = "failed-settings";
 /// Key: `settings-retry` for the operator's last retry, and `settings-retry/NAME` for the one in that node's manifest.
@@ -118,6 +119,10 @@ pub(super) const TABLES: &[&str] = &[
 /// A key that sorts in the order of the numbers.
 pub fn number_key(number: Number) -> String {
     format!("{:010}.{:010}.{:020}", number.delegation, number.generation, number.n)
+}
+
+pub fn manifest_key(name: &NodeName) -> String {
+    format!("manifest/{name}")
 }
 
 pub fn erasure_key(key: Fingerprint) -> String {
@@ -365,6 +370,9 @@ pub struct SettingsTrialRow {
     /// For an agent that runs no trial itself: the boot and uptime since which it has worked with them.
     pub steady_since: Option<(InstanceId, u64)>,
     pub has_failed: bool,
+    /// The codes of the node's faults when the trial began. `None`: no fault counts against it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_faults: Option<Vec<Word>>,
 }
 
 /// The current password of a registry.

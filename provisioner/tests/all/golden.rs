@@ -21,6 +21,7 @@ use muster::cluster::record::{
 use muster::config::identity::{IdentityChange, NodeIdentity};
 use muster::recovery::backup::Content;
 use muster::status::dismissed_restarts::DismissedRestarts;
+use muster::store::resync::{Baseline, Resync, Standing};
 use muster::store::rows::*;
 use muster::store::rows::{FormerHardware, TriedSettings};
 use muster::store::saved::SavedRow;
@@ -268,9 +269,25 @@ fn rows_about_the_cluster_are_read_with_and_without_new_fields() {
         was_working: true,
         steady_since: Some((InstanceId([4; 8]), 90_000)),
         has_failed: false,
+        earlier_faults: None,
     };
     growing("0.3.0/row-held-settings", 1, &trial.previous);
     growing("0.3.0/row-settings-trial", 1, &trial);
+    let earlier_faults = Some(vec!["kata-missing".into()]);
+    growing("0.5.0/row-settings-trial-faults", 1, &SettingsTrialRow { earlier_faults, ..trial.clone() });
+    let baseline = Baseline { number: number(15), is_released: false };
+    let standings =
+        [Standing::Unheard(baseline), Standing::KeepsManifest { is_shown: true }, Standing::AwaitsTrial];
+    let resync = Resync {
+        generation: 9,
+        has_old_changes: true,
+        dropped: vec!["an upgrade was under way".into()],
+        backup: Some(baseline),
+        ..Resync::default()
+    };
+    growing("0.5.0/row-resync-standings", 1, &standings);
+    growing("0.5.0/row-resync", 1, &resync);
+    growing("0.5.0/membership-unconfirmed", 1, &Record { is_unconfirmed: true, ..Record::default() });
     let tried = StagedSettings { modules: vec!["nbd".into()], ..trial.previous.clone() };
     let failed = TriedSettings { node: trial.node, role: manifest().role, previous: trial.previous, tried };
     growing("0.4.0/row-failed-settings", 1, &vec![failed]);

@@ -2,7 +2,7 @@
 
 use super::pod_data::{PodFacts, drained, members};
 use super::workload_files::{check_workload_files, fetch_listings};
-use crate::api::apply::{Apply, ApplyPlan, Edit, When};
+use crate::api::apply::{Apply, ApplyPlan, Edit, Overwrite, When};
 use crate::api::routes;
 use crate::api::spelling::counted;
 use crate::api::spelling::shorten;
@@ -22,18 +22,23 @@ use std::time::Duration;
 /// A small provisioner needs seconds for each large manifest.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(crate) fn apply_file(common: &Common, args: &PlanOptions) -> Result<(), Failure> {
+pub(crate) fn apply_file(common: &Common, args: &PlanOptions, overwrite: Overwrite) -> Result<(), Failure> {
     let path = config::find(common.config.as_deref())?;
     let first = config::load(&path)?;
     let mut client = Client::new(common)?;
     // With --force, an upgrade that waits for such pods continues.
-    let has_work = |plan: &ApplyPlan| !args.plan && (args.force || !plan.edits.is_empty());
+    let has_work = |plan: &ApplyPlan| {
+        !args.plan && (args.force || overwrite == Overwrite::Always || !plan.edits.is_empty())
+    };
     // A pipe can be read only once.
     let reread = || if path.is_file() { config::load(&path) } else { Ok(first.clone()) };
-    let gather = || plan_file(&mut client, &path, reread()?, args.force);
+    let gather = || plan_file(&mut client, &path, reread()?, args.force, overwrite);
     let (request, plan) = confirm_current(gather, |(_, plan), terms| {
         match args.output {
             Output::Json => print::json(plan)?,
+            Output::Table if plan.edits.is_empty() && overwrite == Overwrite::Always => {
+                print::note("the file has no changes")
+            }
             Output::Table if plan.edits.is_empty() => print::note("nothing changes"),
             Output::Table => print_edits(&plan.edits)?,
         }
@@ -56,6 +61,7 @@ fn plan_file(
     path: &Path,
     config: Config,
     force: bool,
+    overwrite: Overwrite,
 ) -> Result<((Apply, ApplyPlan), Terms), Failure> {
     let mut terms = Terms::default();
     terms.pin_with_note(&config.text, "The file was edited.");
@@ -68,7 +74,8 @@ fn plan_file(
     }
     let (files, notes) = check_workload_files(path, &config, || fetch_listings(client))?;
     notes.iter().for_each(|note| terms.explain(&format!("note: {note}")));
-    let request = Apply { text: config.text, dry_run: true, force, base: None, manifests: files.upload };
+    let request =
+        Apply { text: config.text, dry_run: true, force, base: None, manifests: files.upload, overwrite };
     let mut plan = client.call(routes::APPLY, &request)?;
     let is_resumed = force && plan.edits.is_empty();
     terms.append(describe_harm(client, &mut plan, is_resumed)?);

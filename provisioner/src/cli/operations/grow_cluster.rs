@@ -11,6 +11,7 @@ use super::machine_table::add_own_machines;
 use super::machine_table::review::review_table;
 use super::older_file::offer_update;
 use super::progress::{self, AWAY, status_unless_away};
+use crate::api::apply::Overwrite;
 use crate::api::apply::{Compare, When};
 use crate::api::routes;
 use crate::api::status::{ClusterStatus, MachinePart, MachineState};
@@ -55,6 +56,7 @@ pub(crate) fn grow_cluster(common: &Common, timeout_s: u64) -> Result<(), Failur
             _ => apply_file(
                 common,
                 &PlanOptions { plan: false, force: false, yes: false, output: Output::Table },
+                Overwrite::Never,
             )?,
         }
     }

@@ -25,7 +25,7 @@ pub fn begin(next: &mut Record, view: &ClusterView<'_>, numbers: &mut Numbers, d
         let why = Wait::MissingServers(view.missing_servers);
         return view.declared.iter().for_each(|server| decision.wait(&server.name, why.clone()));
     }
-    if let Some((node, nonce, installation)) = find_begun_init(view) {
+    if let Some((node, nonce, installation)) = find_begun_init(view).filter(|_| next.is_unconfirmed) {
         decision.events.push(format!(
             "{node} began to create the cluster after the provisioner's backup, and continues"
         ));
@@ -66,10 +66,10 @@ fn find_running_cluster(view: &ClusterView<'_>) -> Option<ClusterIdentity> {
     running.any(|own| own.healthy && own.identity == Some(identity)).then_some(identity)
 }
 
-/// The init that a store from a backup lacks, with its nonce and installation, if all other servers are blank.
+/// The init that the record lacks, with its nonce and installation, if all other servers are blank.
 fn find_begun_init<'a>(view: &ClusterView<'a>) -> Option<(&'a NodeName, [u8; 16], Number)> {
     let mut started = view.declared.iter().filter(|server| blank(view, server).is_err());
-    let node = &started.next().filter(|_| started.next().is_none() && view.newest.generation > 0)?.name;
+    let node = &started.next().filter(|_| started.next().is_none())?.name;
     let latest = view.fresh(node)?;
     let GateRecord::Initialising { nonce } = latest.report.record else { return None };
     Some((node, nonce, latest.installation))

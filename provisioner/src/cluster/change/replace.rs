@@ -5,7 +5,7 @@
 
 use super::join::{self, JoinBlocked};
 use super::{Next, Step, advance};
-use crate::cluster::disruption::may_stop;
+use crate::cluster::disruption::{is_stuck, may_stop};
 use crate::cluster::evidence::{ClusterView, DeclaredServer, LastReport, Others, is_same, others};
 use crate::cluster::permit::Disruption;
 use crate::cluster::phases::{LeavePhase, RemovePhase, ReplacePhase, Work};
@@ -164,6 +164,10 @@ pub(super) fn leader(view: &ClusterView<'_>, server: &DeclaredServer, others: &O
     let to = others.members.iter().find(|member| others.well.iter().any(|well| is_same(member, well)));
     match (to, view.fresh(&server.name)) {
         (Some(to), Some(_)) => Err(Next::Command(server.name.clone(), Action::MoveLeader { to: to.id })),
+        // The others have a quorum without it, or the change would not have come this far.
+        (Some(_), None) if is_stuck(view, &server.name) => {
+            Err(Next::Wait(Wait::SilentLeader(server.name.clone())))
+        }
         (_, _) => Err(Next::Wait(Wait::Election)),
     }
 }

@@ -57,11 +57,6 @@ pub fn note_failure(record: &mut Record, node: &NodeName, system: SystemId) {
     }
 }
 
-/// Whether this is an update to that system, and has not come to its switch.
-pub fn prepares(work: &Work, system: SystemId) -> bool {
-    matches!(work, Work::System { phase, to, .. } if *phase < UpgradePhase::Switch && to.id == system && !to.is_rollback())
-}
-
 fn systems_of<'a>(view: &ClusterView<'a>, workers: &'a Reports, node: &NodeName) -> Option<&'a SystemsSeen> {
     view.reports.get(node).or_else(|| workers.get(node))?.systems.as_ref()
 }

@@ -11,7 +11,7 @@ use crate::cluster::reachable::{Life, worker_life};
 use crate::cluster::reasons::Refusal;
 use crate::cluster::record::{Change, Cluster};
 use muster_protocol::grant::Action;
-use muster_protocol::ids::NodeName;
+use muster_protocol::ids::{NodeName, Number};
 use std::sync::Arc;
 
 /// A worker is stuck if one phase of its upgrade takes this long.
@@ -68,6 +68,29 @@ impl Unsaved {
         self.next.grants.clear();
         self.next.waiting.remove(node);
         Some(change)
+    }
+
+    /// An init or a join continues, because its disk may hold a grant.
+    pub(super) fn drop_intentions(&mut self, moment: &Moment<'_>, kept_from: Option<Number>) {
+        let is_old = |it: &&Change| !it.has_grants() && kept_from.is_none_or(|kept| it.fence < kept);
+        for change in Vec::from_iter(self.next.record.changes().filter(is_old).cloned()) {
+            self.end_change(moment, &change.node);
+            // `cluster.toml` would begin it again.
+            let is_upgrade = matches!(change.work, Work::Upgrade { .. });
+            self.next.record.pauses.rollouts.extend(is_upgrade.then_some(Disruption::Upgrade));
+            self.note(Some(&change.node), "its operation was in the backup, and is stopped");
+        }
+        self.next.record.is_unconfirmed = true;
+        if kept_from.is_none() {
+            self.end_commands(|_| true);
+            let fence = self.number();
+            let Controller { record, timers, grants, .. } = &mut self.next;
+            let has_trial = timers.trials.values().any(|trial| !trial.has_failed);
+            record.pauses.rollouts.extend(has_trial.then_some(Disruption::Settings));
+            record.rollout.queue.clear();
+            record.renumber_grants(fence);
+            grants.clear();
+        }
     }
 
     /// Ends the change of a server that is in the way of this node's repair. Its rollout begins it again afterwards.
@@ -134,7 +157,8 @@ impl Unsaved {
             return Err(Refusal::IsTheFirst(lock.node.clone()));
         }
         if lock.work.upgrade_phase().is_some() {
-            self.cancel(before, moment, &lock.node, &[])?;
+            // The next decision lifts the pause of a rollout that is not due.
+            self.cancel(before, moment, &lock.node, &[Disruption::OsUpdate, Disruption::Settings])?;
         }
         self.end_change(moment, &lock.node);
         self.next.servers.remove(&lock.node);

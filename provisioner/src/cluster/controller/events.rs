@@ -63,16 +63,14 @@ pub enum Event<'a> {
     NewIdentity { change: &'a IdentityChange, fence: Number },
     /// A new configuration comes into force. Upgrades with `force` evict also pods that no controller starts again.
     Configured { new: &'a Config, force: bool },
-    /// This node already has the versions or the identity that the configuration declares, or its change is from a backup.
+    /// This node already has the versions or the identity that the configuration declares, or an install that nobody knew of.
     ChangeObsolete(&'a NodeName),
-    /// This server's reinstall is from a backup, and its new install is already joining.
-    JoinFound(&'a NodeName),
     /// This node has rolled back an OS update. Its change may have ended before, for the repair of another server.
     UpdateFailed { node: &'a NodeName, system: SystemId },
     /// This server has got the permit to restart k3s by itself.
     Restarts(&'a NodeName),
-    /// The store continues above the numbers that the nodes have seen.
-    Thawed,
+    /// What the record has under way may have been finished or cancelled. Changes from `kept_from` on stay.
+    Restored { kept_from: Option<Number> },
     /// A second has passed: it is decided what comes next.
     Tick(&'a Facts),
 }
@@ -141,7 +139,6 @@ impl Controller {
             Event::ReachedInstaller(node) => answers::note_installer(&mut unsaved.next.record, node),
             Event::NewKey(node) => drop(unsaved.next.servers.remove(node)),
             Event::ReinstallConfirmed { node, disk, force } => {
-                unsaved.confirm_restored(node);
                 for change in unsaved.next.record.changes_mut().filter(|change| change.node == *node) {
                     change.confirmed_disk = disk;
                     change.force |= force;
@@ -162,26 +159,13 @@ impl Controller {
                 labels::note_dropped(record, &all(moment.config), &all(new));
             }
             Event::ChangeObsolete(node) => drop(unsaved.end_change(moment, node)),
-            Event::JoinFound(node) => {
-                unsaved.end_change(moment, node);
-                let join = unsaved.change(node, Work::JOIN);
-                unsaved.next.record.change.get_or_insert(join);
-            }
             Event::UpdateFailed { node, system } => {
-                system::note_failure(&mut unsaved.next.record, node, system);
-                // A store from a backup may be about to try that system again.
-                for change in self.record.changes().filter(|it| system::prepares(&it.work, system)) {
-                    unsaved.end_change(moment, &change.node);
-                }
+                system::note_failure(&mut unsaved.next.record, node, system)
             }
             Event::Restarts(node) => {
                 holders::note_own_restart(&mut unsaved.next.record, &mut unsaved.next.timers, node)
             }
-            Event::Thawed => {
-                let fence = unsaved.number();
-                unsaved.next.record.renumber_grants(fence);
-                unsaved.next.grants.clear();
-            }
+            Event::Restored { kept_from } => unsaved.drop_intentions(moment, kept_from),
             Event::Tick(facts) => unsaved.decide(moment, facts),
         }
         unsaved.compared_with(self, moment)

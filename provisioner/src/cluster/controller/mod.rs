@@ -28,7 +28,7 @@ use super::life::SignsOfLife;
 use super::maintenance;
 use super::permit::{Disruption, PermitTimers};
 use super::reasons::Wait;
-use super::record::Record;
+use super::record::{Cluster, Record};
 use crate::config::checked::Config;
 use crate::store::rows::{CommandRow, Commands};
 use muster_protocol::agent_error::AgentError;
@@ -139,6 +139,7 @@ impl Unsaved {
     /// To be called last.
     fn compared_with(mut self, before: &Controller, moment: &Moment<'_>) -> Self {
         self.next.follow_permits(moment);
+        self.next.record.is_unconfirmed &= !matches!(self.next.record.cluster, Cluster::Up { .. });
         cordons::close(&mut self.next.record);
         self.to_save.record = (self.next.record != before.record).then(|| self.next.record.clone());
         self

@@ -7,9 +7,11 @@ use crate::cluster::disruption::{is_broken, is_stuck, may_begin, may_stop};
 use crate::cluster::permit::{Disruption, TrialTimer};
 use crate::cluster::phases::LeavePhase;
 use crate::cluster::reasons::{Obstacle, Wait};
+use crate::store::resync::Standing;
 use crate::store::rows::SettingsTrialRow;
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::NodeName;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Controller {
@@ -65,6 +67,15 @@ impl Controller {
             )
         };
         self.timers.trials = rows.iter().map(timer).collect();
+    }
+
+    pub fn set_standings(&mut self, standings: BTreeMap<NodeName, Standing>) {
+        self.timers.standings = standings;
+    }
+
+    /// Why this node gets no manifest, if it gets none.
+    pub fn standing(&self, node: &NodeName) -> Option<Standing> {
+        self.timers.standings.get(node).copied()
     }
 
     /// Whether this node may restart k3s for its trial. Another server may have failed since that began.

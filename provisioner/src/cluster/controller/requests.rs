@@ -150,7 +150,6 @@ impl Controller {
                 let may_have_joined = moment.config.servers().all(|server| server.name != *node)
                     && (is_listed || self.is_reinstalled(node) || self.helper(moment).is_err());
                 unsaved.install_again(node, installed, may_have_joined);
-                unsaved.confirm_restored(node);
             }
             Request::Replace { node, force, .. } => {
                 let change = Change { force, ..unsaved.change(node, Work::replace(false)) };
@@ -211,11 +210,9 @@ impl Controller {
                         format!("the init on {node} was abandoned")
                     }
                 };
-                // The restore starts over, so whatever the abandoned attempt still makes is old data. One from a backup may have
+                // The restore starts over, so whatever the abandoned attempt still makes is old data. An unconfirmed one may have
                 // ended long ago.
-                if let Some(restore) =
-                    record.restore.as_mut().filter(|it| it.fence.generation == moment.newest.generation)
-                {
+                if let Some(restore) = record.restore.as_mut().filter(|_| !self.record.is_unconfirmed) {
                     restore.fence = unsaved.number();
                 }
                 // Its last report is from the lost disk, and would get it the lock again.
@@ -348,19 +345,6 @@ impl Unsaved {
             }
         }
         self.by_hand(record, format!("{node} will be reinstalled"));
-    }
-
-    /// A reinstall from a backup erases nothing until the operator has repeated it. Its new fence shows that.
-    pub(super) fn confirm_restored(&mut self, node: &NodeName) {
-        if self
-            .next
-            .record
-            .change_of(node)
-            .is_some_and(|it| it.fence.generation < self.to_save.newest.generation)
-        {
-            let fence = self.number();
-            self.next.record.changes_mut().filter(|it| it.node == *node).for_each(|it| it.fence = fence);
-        }
     }
 
     /// The server that drains the node does it, so that the drain has ended before.

@@ -18,6 +18,7 @@ pub(super) fn works(name: &NodeName, latest: &LastReport) -> bool {
 
 pub fn is_broken(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bool {
     match view.server(node.as_str()) {
+        Some(server) if view.is_unheard(node) && view.fresh(node).is_none() => is_off(record, view, server),
         Some(server) => {
             keeps_failing(view, node) || has_no_vote(view, server) || is_off(record, view, server)
         }

@@ -17,6 +17,7 @@ use super::permit::{Disruption, Effect, Purpose, Traits};
 use super::phases::UpgradePhase;
 use super::reasons::{Obstacle, Wait};
 use super::record::{Change, Cluster, Record};
+use crate::store::resync::Standing;
 use health::{has_no_vote, is_off, is_overdue};
 use holders::{Permit, permits};
 use muster_protocol::etcd::{ClusterIdentity, GateRecord};
@@ -41,6 +42,7 @@ pub fn may_begin(
         return Err(Obstacle::Paused);
     }
     check_own(record, view, node, kind)?;
+    check_standing(view, node, kind)?;
     if purpose == Purpose::RolloutOrRepair && outage::is_in_outage(record, view, node) {
         return Err(Wait::Outage.into());
     }
@@ -106,8 +108,8 @@ pub fn may_stop(
 ) -> Result<(), Wait> {
     let Some(server) = view.server(node.as_str()) else { return Ok(()) };
     let Some(identity) = find_cluster(record, view, server) else {
-        // If the backup lacks its install, its reports about etcd count only once it is approved.
-        let is_unknown = view.newest.generation > 0 && !view.reports.contains_key(node);
+        // If the store lacks its install, its reports about etcd count only once it is approved.
+        let is_unknown = record.is_unconfirmed && !view.reports.contains_key(node);
         let is_rollout = kind.traits().purpose != Purpose::OneNode;
         return if is_unknown && is_rollout { Err(Wait::KnowsNoCluster(node.clone())) } else { Ok(()) };
     };
@@ -122,7 +124,7 @@ pub fn may_stop(
     }
 }
 
-/// The cluster that may need this server's vote. A store from a backup may not know yet that there is one.
+/// The cluster that may need this server's vote.
 fn find_cluster(record: &Record, view: &ClusterView<'_>, server: &DeclaredServer) -> Option<ClusterIdentity> {
     if let Cluster::Up { identity } = record.cluster {
         return Some(identity);
@@ -130,7 +132,7 @@ fn find_cluster(record: &Record, view: &ClusterView<'_>, server: &DeclaredServer
     let GateRecord::Member { identity, .. } = view.reports.get(&server.name)?.report.record else {
         return None;
     };
-    (view.newest.generation > 0 && !is_only_member(view, server)).then_some(identity)
+    (record.is_unconfirmed && !is_only_member(view, server)).then_some(identity)
 }
 
 /// Whether a worker that is reinstalled as a server could then join.
@@ -153,6 +155,23 @@ pub fn is_repair(record: &Record, view: &ClusterView<'_>, node: &NodeName, kind:
         Purpose::Rollout => kind == Disruption::Upgrade && record.pauses.unproven.as_ref() == Some(node),
     };
     can_repair && is_broken(record, view, node)
+}
+
+/// Upgrades and settings arrive in a manifest, which a node with a standing does not get.
+fn check_standing(view: &ClusterView<'_>, node: &NodeName, kind: Disruption) -> Result<(), Wait> {
+    match view
+        .timers
+        .standings
+        .get(node)
+        .filter(|_| matches!(kind, Disruption::Upgrade | Disruption::Settings))
+    {
+        Some(Standing::Unheard(_)) => Err(Wait::Unheard(node.clone())),
+        Some(Standing::KeepsManifest { .. }) => Err(Wait::KeepsManifest),
+        Some(Standing::AwaitsTrial) if kind == Disruption::Upgrade => {
+            Err(Wait::Busy(node.clone(), Disruption::Settings))
+        }
+        Some(Standing::AwaitsTrial) | None => Ok(()),
+    }
 }
 
 /// Checks what the node itself is going through.
@@ -271,7 +290,7 @@ fn find_exception(
         Some(Clearance::SingleServer)
     } else {
         // The phases of a change need the other servers, except those of an upgrade or rollback that repairs this one.
-        let is_lost = record.lost.contains(&server.name)
+        let is_lost = record.lost.contains(&server.name) && !view.is_unheard(&server.name)
             || matches!(kind, Disruption::Upgrade | Disruption::OsRollback) && stays_down(view, server)
             || !takes_lock
                 && has_no_vote(view, server)

@@ -25,7 +25,7 @@ impl Outage {
         let waiting = reporting()
             .filter(|(_, it)| is_minority && it.report.own.as_ref().is_some_and(|own| own.leader.is_none()));
         Self {
-            lacks_api: matches!(record.cluster, Cluster::Up { .. }) && helper(view, None).is_none(),
+            lacks_api: lacks_api(record, view),
             lack_peers: waiting.map(|(name, _)| name.clone()).collect(),
         }
     }
@@ -36,10 +36,14 @@ impl Outage {
     }
 }
 
+fn lacks_api(record: &Record, view: &ClusterView<'_>) -> bool {
+    matches!(record.cluster, Cluster::Up { .. }) && helper(view, None).is_none()
+}
+
 pub(super) fn is_in_outage(record: &Record, view: &ClusterView<'_>, node: &NodeName) -> bool {
     let last_ms = match view.server(node.as_str()) {
         Some(_) => view.timers.lacked_peers_at.get(node).copied(),
-        None if Outage::observe(record, view).lacks_api => return true,
+        None if lacks_api(record, view) => return true,
         None => view.timers.lacked_api_at,
     };
     last_ms.is_some_and(|at_ms| view.now_ms < at_ms + RECOVERY_MS) && is_broken(record, view, node)

@@ -162,6 +162,8 @@ fn it_is_said_when_no_node_copies_the_backup() {
     assert_eq!((part.copies, part.warning), (Some(0), None), "it has had no time yet");
     world.pass(601_000);
     assert!(told(&mut world).warning.unwrap().starts_with("no node has a copy"));
+    // Its manifest has caused another backup, which is offered a tick later.
+    told(&mut world);
     let reply = sync(&mut world, Some(Number::default()));
     assert_eq!(reply.backup_is_current, Some(false));
     sync(&mut world, reply.backup.map(|offer| offer.number));

@@ -136,7 +136,7 @@ fn a_record_from_an_older_release_or_a_backup_counts_the_servers_that_it_may_hav
     world.request(&Request::Restore(&order("s3", K3S))).unwrap();
     world.core.cluster.record_mut().former_etcd_ids = None;
     assert_eq!(used_servers(&world), [true, false, false]);
-    world.core.cluster.record_mut().restore.as_mut().unwrap().fence.generation += 1;
+    world.core.cluster.record_mut().is_unconfirmed = true;
     assert_eq!(used_servers(&world), [true, false, true]);
 }
 

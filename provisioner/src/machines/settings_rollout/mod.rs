@@ -25,12 +25,13 @@ use crate::cluster::permit::Disruption;
 use crate::cluster::versions::may_follow;
 use crate::config::checked::MachineConfig;
 use crate::context::{Context, Now};
+use crate::store::resync::{Standing, set_standing};
 use crate::store::rows::{HELD_SETTINGS, SettingsTrialRow};
 use crate::store::{Read, StoreError, Tx, events};
 use muster_protocol::ids::{NodeName, Number, Role};
 use muster_protocol::staged::{SettingsGroup, StagedSettings, is_working};
 use muster_protocol::status::Status;
-use turn::{RolloutNode, check_turn, follow_trial};
+use turn::{RolloutNode, check_turn, follow_trial, list_faults};
 
 /// How long a report counts. Workers report every five seconds.
 pub const REPORT_LIFETIME_MS: u64 = 8_000;
@@ -84,8 +85,8 @@ impl<'a> SettingsRollout<'a> {
         if trial.is_none() {
             self.drop_reverted_for_upgrade(tx, machine, status)?;
         }
-        let is_retry_due = self.is_retry_due(tx, name)?;
-        if tx.get(HELD_SETTINGS, &held_key(name))?.is_none() && !is_retry_due && trial.is_none() {
+        let needs_trial = self.needs_trial(tx, name)?;
+        if tx.get(HELD_SETTINGS, &held_key(name))?.is_none() && !needs_trial && trial.is_none() {
             return Ok(());
         }
 
@@ -111,7 +112,7 @@ impl<'a> SettingsRollout<'a> {
                 return Ok(());
             }
         }
-        if current == next && !is_retry_due || self.is_starting() {
+        if current == next && !needs_trial || self.is_starting() {
             // An edit before there was a cluster may have made its row needless.
             return hold(tx, config, machine, kept);
         }
@@ -122,10 +123,15 @@ impl<'a> SettingsRollout<'a> {
         };
         hold(tx, config, machine, next)?;
         pass_on_retry(tx, name)?;
-        let Some(manifest) = self.number_manifest(tx, name)? else { return hold(tx, config, machine, kept) };
+        let Some(manifest) = self.make_manifest(tx, name)? else { return hold(tx, config, machine, kept) };
+        machine_row(tx, name)?.key().map_or(Ok(()), |key| set_standing(tx, key, None))?;
         // One failed probe does not excuse a node from working afterwards.
         let works = is_working(&status.evidence) || !node.is_broken;
         let was_working = works || trial.as_ref().is_some_and(|trial| trial.was_working);
+        let earlier_faults = match &trial {
+            Some(open) if !open.has_failed => open.earlier_faults.clone(),
+            Some(_) | None => works.then(|| list_faults(status)),
+        };
         let previous = trial.map_or(current, |trial| trial.previous);
         let node = name.clone();
         save_trial(
@@ -137,6 +143,7 @@ impl<'a> SettingsRollout<'a> {
                 was_working,
                 steady_since: None,
                 has_failed: false,
+                earlier_faults,
             },
         )?;
         events::note(tx, self.now.unix_ms, name.as_str(), "trying new settings", None)
@@ -147,8 +154,18 @@ impl<'a> SettingsRollout<'a> {
         self.now.mono_ms < 2 * REPORT_LIFETIME_MS
     }
 
-    /// `None` if no manifest can be made for this node.
+    /// Whether it needs one even if its settings seem to stay the same.
+    fn needs_trial(&self, view: &impl Read, name: &NodeName) -> Result<bool, StoreError> {
+        Ok(self.cluster.standing(name) == Some(Standing::AwaitsTrial) || self.is_retry_due(view, name)?)
+    }
+
+    /// `None` if this node gets no manifest now. None is made then, because the last one counts as what the node runs.
     fn number_manifest(&self, tx: &mut Tx, name: &NodeName) -> Result<Option<Number>, StoreError> {
+        if self.cluster.standing(name).is_some() { Ok(None) } else { self.make_manifest(tx, name) }
+    }
+
+    /// `None` if no manifest can be made for this node.
+    fn make_manifest(&self, tx: &mut Tx, name: &NodeName) -> Result<Option<Number>, StoreError> {
         let made = manifest(self.cx, tx, self.now, self.cluster.record(), name, Number::default())?;
         Ok(made.ok().map(|manifest| manifest.number))
     }
@@ -254,7 +271,7 @@ impl<'a> SettingsRollout<'a> {
             let change = self.cluster.record().change_of(name);
             let is_leaving = change.is_some_and(|it| it.work.leaves().is_some() || it.waits_for_install());
             let permit = match &trial {
-                Some(trial) if !trial.has_failed => {
+                Some(trial) if !trial.has_failed && self.cluster.standing(name).is_none() => {
                     self.cluster.may_stop(&moment, name, Disruption::Settings)
                 }
                 Some(_) | None => {
@@ -270,7 +287,7 @@ impl<'a> SettingsRollout<'a> {
                 name,
                 role: machine.role,
                 status: status.filter(|_| !is_stopped),
-                is_behind: current != next || self.is_retry_due(view, name)?,
+                is_behind: current != next || self.needs_trial(view, name)?,
                 is_broken: self.cluster.is_broken(&moment, name),
                 permit,
                 trial,

@@ -11,8 +11,8 @@ use crate::machines::settings::kept_settings;
 use crate::machines::settings_trials::{
     LAST_RETRY_KEY, edit_failures, list_failures, list_trials, retry_key, tried_in,
 };
-use crate::store::rows::{SETTINGS_RETRIES, TriedSettings};
-use crate::store::{Read, StoreError, Tx, generation};
+use crate::store::rows::{SETTINGS_RETRIES, SettingsTrialRow, TriedSettings};
+use crate::store::{Read, StoreError, Tx};
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::staged::{SettingsGroup, StagedSettings, TrialVerdict, is_working};
 use muster_protocol::status::Status;
@@ -55,7 +55,7 @@ impl SettingsRollout<'_> {
             });
             trial.previous.copy_group(SettingsGroup::Host, &proven);
             hold(tx, config, machine, trial.previous.clone())?;
-            self.await_new_verdict(tx, trial)?;
+            self.await_new_verdict(tx, SettingsTrialRow { earlier_faults: None, ..trial })?;
         }
         let number = tx.next_number(self.cx.online.number)?;
         tx.put(SETTINGS_RETRIES, LAST_RETRY_KEY, &number)?;
@@ -108,15 +108,12 @@ impl SettingsRollout<'_> {
         // Before there is a cluster, all nodes get an edit at once. One that was off has not got it yet.
         let is_up = matches!(self.cluster.record().cluster, Cluster::Up { .. });
         for other in config.machines.iter().filter(|it| it.name != *name) {
-            let (last, generation) = (read_last_manifest(self.cx, tx, &other.name)?, generation(tx)?);
-            if last.is_none() && generation == 0 {
+            let last = read_last_manifest(self.cx, tx, &other.name)?;
+            if last.is_none() && self.cluster.standing(&other.name).is_none() {
                 continue;
             }
             let mut kept = kept_settings(tx, config, other, &machine_row(tx, &other.name)?)?;
-            // A manifest from a backup may have been followed by others.
-            let running = last
-                .filter(|it| is_up && it.number.generation == generation)
-                .map(|it| StagedSettings::of(&it));
+            let running = last.filter(|_| is_up).map(|it| StagedSettings::of(&it));
             failure.change().withhold(&mut kept, running.as_ref());
             hold(tx, config, other, kept)?;
         }

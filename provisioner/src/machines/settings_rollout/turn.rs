@@ -2,7 +2,8 @@
 
 use crate::cluster::reasons::Wait;
 use crate::store::rows::SettingsTrialRow;
-use muster_protocol::ids::{NodeName, Role};
+use muster_protocol::condition::{Condition, ConditionCode};
+use muster_protocol::ids::{NodeName, Role, Word};
 use muster_protocol::staged::{STEADY_MS, TrialVerdict, is_working};
 use muster_protocol::status::Status;
 
@@ -112,6 +113,20 @@ pub(super) fn check_turn(node: &RolloutNode<'_>, all: &[RolloutNode<'_>]) -> Res
     }
 }
 
+/// What does not work beside k3s, such as Kata or a GPU. The agent judges sicknesses, and taints follow later.
+pub(super) fn list_faults(status: &Status) -> Vec<Word> {
+    let counts =
+        |it: &Condition| it.is_blocking() && !it.is_sickness() && it.code != ConditionCode::TaintMissing;
+    status.conditions().into_iter().filter(counts).map(|it| it.code).collect()
+}
+
+/// The uptime since which a state has lasted in this boot.
+fn follow_state(trial: &mut SettingsTrialRow, status: &Status, lasts: bool) -> Option<u64> {
+    let kept = trial.steady_since.filter(|(boot, _)| *boot == status.boot);
+    trial.steady_since = lasts.then(|| kept.unwrap_or((status.boot, status.uptime_ms)));
+    trial.steady_since.map(|(_, since_ms)| since_ms)
+}
+
 /// Updates a trial with a report of its node. Returns whether it has passed.
 pub(super) fn follow_trial(trial: &mut SettingsTrialRow, status: &Status) -> bool {
     if status.manifest < Some(trial.manifest) {
@@ -121,14 +136,20 @@ pub(super) fn follow_trial(trial: &mut SettingsTrialRow, status: &Status) -> boo
     let has_passed = match status.evidence.settings.as_ref().and_then(|seen| seen.trial.as_ref()) {
         Some(verdict) => {
             trial.has_failed |= *verdict == TrialVerdict::Failed;
-            *verdict == TrialVerdict::Passed
+            // The agent judges only k3s.
+            let has_new_fault = trial
+                .earlier_faults
+                .as_ref()
+                .is_some_and(|earlier| list_faults(status).iter().any(|it| !earlier.contains(it)));
+            let has_passed = *verdict == TrialVerdict::Passed;
+            let since_ms = follow_state(trial, status, has_passed && has_new_fault && is_no_worse);
+            trial.has_failed |= since_ms.is_some_and(|ms| status.uptime_ms.saturating_sub(ms) >= STARTUP_MS);
+            has_passed && !has_new_fault
         }
         // An older agent runs no trial, so the provisioner watches it.
         None => {
-            let kept = trial.steady_since.filter(|(boot, _)| *boot == status.boot);
-            trial.steady_since = is_no_worse.then(|| kept.unwrap_or((status.boot, status.uptime_ms)));
             // It restarts no k3s, so the settings can repair it only with a reboot.
-            trial.steady_since.is_some_and(|(_, since_ms)| {
+            follow_state(trial, status, is_no_worse).is_some_and(|since_ms| {
                 status.uptime_ms.saturating_sub(since_ms) >= STEADY_MS
                     && (is_working(&status.evidence) || since_ms < STARTUP_MS)
             })

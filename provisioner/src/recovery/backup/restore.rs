@@ -3,12 +3,13 @@
 use super::Content;
 use crate::api::artifacts::ArtifactRow;
 use crate::recovery::renumber::renumber;
+use crate::recovery::resync;
 use crate::store::founding::{make_folder, make_folders};
 use crate::store::keys::{KeyError, read_trust, write_key, write_private};
 use crate::store::operators::edit_operators;
-use crate::store::rows::{ARTIFACTS, COUNTERS, FROZEN, OPERATORS, WINDOW};
+use crate::store::rows::{ARTIFACTS, FROZEN, OPERATORS, WINDOW};
 use crate::store::state_dir::{self, StateDir, has_cluster_files};
-use crate::store::{Read, Store, StoreError, Tx, events, regular, saved};
+use crate::store::{Read, Store, StoreError, Tx, events, highest, regular, saved};
 use muster_protocol::backup::OpenedBackup;
 use muster_protocol::keys::{PublicKey, SecretKey};
 use muster_protocol::roster::{Access, Operator};
@@ -125,7 +126,7 @@ pub fn renew(
     delegation: u32,
     generation: u32,
 ) -> Result<Vec<ArtifactRow>, RestoreError> {
-    tx.put(COUNTERS, "generation", &u64::from(generation))?;
+    resync::begin(tx, highest(tx, delegation)?, generation)?;
     tx.delete(FROZEN, "frozen")?;
     tx.delete_all(WINDOW, "")?;
     renumber(tx, delegation)?;

@@ -142,7 +142,8 @@ impl Backups {
 /// encrypted the same token or login again, which each does every ten minutes.
 fn digest(rows: &[SavedRow]) -> Digest {
     let mut all = Vec::new();
-    for row in rows.iter().filter(|row| row.table != "counters") {
+    // Without the last number, a manifest would count as newer than the backup.
+    for row in rows.iter().filter(|row| row.table != "counters" || row.key == "n") {
         let body = row.value.get(1..).filter(|_| row.table == "machines");
         let value = match body.and_then(|body| Growing::read::<MachineRow>(body).ok()) {
             Some(machine) => Growing::write(1, &MachineRow { last_seen_unix_ms: 0, ..machine }),

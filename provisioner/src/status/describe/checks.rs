@@ -11,10 +11,12 @@ use crate::cluster::reasons::Refusal;
 use crate::config::checked::{MachineConfig, Os};
 use crate::context::Now;
 use crate::machines::admission::take_over;
-use crate::machines::keys::{LaterProgress, is_server};
+use crate::machines::keys::is_server;
 use crate::machines::orders::may_write_disk;
 use crate::machines::reinstall::find_blocking_partitions;
 use crate::machines::settings;
+use crate::recovery::later_installs::LaterProgress;
+use crate::recovery::resync::describe_standing;
 use crate::status::activity::explains_membership;
 use crate::status::live::{LiveStatus, SILENT_MS};
 use crate::status::machine_conditions::{describe_silence, hint_for_silence};
@@ -22,7 +24,7 @@ use crate::status::observed::NEWER_AGENT;
 use crate::status::{boot_failure, timeline};
 use crate::store::http_port::SavedHttpPort;
 use crate::store::rows::{BootTrace, MachineRow, PendingKey};
-use crate::store::{Read, StoreError, generation};
+use crate::store::{Read, StoreError};
 use muster_protocol::beacon::DEFAULT_HTTP_PORT;
 use muster_protocol::capability::Capability;
 use muster_protocol::condition::{Condition, ConditionCode, Conditions};
@@ -36,6 +38,7 @@ use muster_protocol::status::{State, Status};
 const CLAIMS_MS: u64 = 120_000;
 /// The slowest known machines need half of this from power-on, or from a restart, to the first word of the agent.
 const STARTING_MS: u64 = 300_000;
+const START_DEADLINE_MS: u64 = 600_000;
 
 impl Sources<'_> {
     /// Whether the machine is there, and if not, why. It also sets the state of a machine that does not report.
@@ -100,6 +103,22 @@ impl Sources<'_> {
             found.add(ConditionCode::Unseen.because("not seen yet").with_hint(hint));
         }
         found
+    }
+
+    /// An install has no trial, so nothing else notices an OS image with which k3s cannot work.
+    pub(super) fn check_start(&self, now: Now, name: &NodeName) -> Option<Condition> {
+        let status = self.observed.recent_status(name, now, SILENT_MS)?;
+        let is_overdue = status.uptime_ms > START_DEADLINE_MS
+            && status.systems.as_ref().is_some_and(|it| !it.on_trial)
+            && status.evidence.k3s.as_ref().is_some_and(|k3s| k3s.unit != "inactive")
+            && status.stages.iter().all(|stage| stage.step != "ready")
+            && !is_working(&status.evidence)
+            && self.cluster.recent_reports(now.mono_ms, SILENT_MS).any(|it| it.is_serving_voter());
+        is_overdue.then(|| {
+            ConditionCode::StartOverdue.because("it has not become ready within ten minutes of its boot").with_hint(format!(
+                "muster node logs {name} --unit k3s; if its OS image is at fault, build a better one and run muster node reinstall {name}"
+            ))
+        })
     }
 
     /// Names the command that replaces the node, once a machine waits that could take its place.
@@ -248,23 +267,7 @@ impl Sources<'_> {
             let hint = format!("muster node approve {name} {}", admitted.key.fingerprint());
             found.add(ConditionCode::NotAdmitted.because(message).with_hint(hint));
         }
-        if let Some(seen) = running.map(|it| &it.evidence)
-            && !seen.runs_trials()
-            && seen.node.as_ref().is_some_and(|node| !node.ready)
-            && part.state == MachineState::Reported(State::Degraded)
-            && generation(view)? > 0
-        {
-            let why = "k3s may have options that the provisioner's backup lacks, and this agent is too old to restart it";
-            found.add(
-                ConditionCode::RebootRequired.because(why).with_hint(format!("muster node reboot {name}")),
-            );
-        }
-        if running.is_some() && self.observed.withheld_manifests.contains(name) {
-            let why = "since the provisioner's restore, no edit reaches it until etcd can spare it, not even a revoked SSH key";
-            found.add(
-                ConditionCode::SettingsPending.because(why).with_hint("start or repair the other servers"),
-            );
-        }
+        found.extend(running.and(self.cluster.standing(name)).and_then(describe_standing));
         let partitions =
             self.cluster.record().change_of(name).and_then(|it| find_blocking_partitions(row, it));
         found.extend(partitions.map(|why| ConditionCode::DiskNotEmpty.because(why.to_string())));

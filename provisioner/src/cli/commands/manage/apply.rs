@@ -1,5 +1,6 @@
 //! `muster apply`: applies a changed cluster.toml, or rolls out an OS update.
 
+use crate::api::apply::Overwrite;
 use crate::cli::operations::apply_file::apply_file;
 use crate::cli::operations::older_file::offer_update;
 use crate::cli::operations::os_update::{OsUpdateOptions, update_os};
@@ -13,9 +14,16 @@ pub(crate) struct ApplyArgs {
     options: PlanOptions,
     #[command(flatten)]
     system: OsUpdateOptions,
+    /// After muster restore: also give an unchanged file to nodes whose configuration is newer than the backup
+    #[arg(long, conflicts_with = "system")]
+    overwrite: bool,
 }
 
-pub(crate) fn run(common: &Common, ApplyArgs { options, system }: &ApplyArgs) -> Result<(), Failure> {
+pub(crate) fn run(
+    common: &Common,
+    ApplyArgs { options, system, overwrite }: &ApplyArgs,
+) -> Result<(), Failure> {
     offer_update(common, options.yes || options.plan || options.output == Output::Json)?;
-    if system.system { update_os(common, options, system) } else { apply_file(common, options) }
+    let overwrite = if *overwrite { Overwrite::Always } else { Overwrite::IfChanged };
+    if system.system { update_os(common, options, system) } else { apply_file(common, options, overwrite) }
 }

@@ -17,6 +17,7 @@ use crate::cli::terminal::confirm::{Confirm, confirm_by_name};
 use crate::cli::terminal::consent::{Terms, confirm_current};
 use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::{print, wrap};
+use crate::recovery::freeze::THAWED;
 use crate::status::cluster_conditions::{is_healthy_voter, summarize_health};
 use clap::{Args, Subcommand};
 use muster_protocol::condition::{ConditionCode, Severity};
@@ -117,7 +118,13 @@ pub(crate) fn run(common: &Common, command: &ClusterCommand) -> Result<(), Failu
             Ok(())
         }
         ClusterCommand::Unlock { confirm } => repair(common, confirm, routes::UNLOCK, &()),
-        ClusterCommand::Thaw { confirm } => repair(common, confirm, routes::THAW, &()),
+        ClusterCommand::Thaw { confirm } => {
+            repair(common, confirm, routes::THAW, &())?;
+            let events = Client::new(common)?.get(routes::EVENTS)?;
+            let since_thaw = events.rsplit(|event| event.what == THAWED).next().unwrap_or_default();
+            since_thaw.iter().for_each(|event| print::note(&print::clean(&event.what)));
+            Ok(())
+        }
     }
 }
 

@@ -15,6 +15,7 @@ use crate::config::checked::Config;
 use crate::recovery::backup::{Content, find, higher, restore};
 use crate::store::keys::read_offline_key;
 use crate::store::operators::list_operators;
+use crate::store::resync::Resync;
 use crate::store::rows::{MACHINES, MachineRow};
 use crate::store::state_dir::StateDir;
 use crate::store::teardown::TeardownRow;
@@ -80,10 +81,10 @@ hint: if it is broken, move that directory away and run this again",
     let generations: Vec<u32> = seen.iter().map(|number| number.generation).collect();
     let generation = higher(backup.number.generation, &generations, age);
     let images = restore::restore(&state, &backup, &content, &operator, generation, now)?;
-    let (machines, operators, teardown) = {
+    let (machines, operators, teardown, resync) = {
         let store = Store::open(&state.store())?;
         let view = store.view()?;
-        (view.all(MACHINES, "")?, list_operators(&view)?, TeardownRow::read(&view)?)
+        (view.all(MACHINES, "")?, list_operators(&view)?, TeardownRow::read(&view)?, Resync::read(&view)?)
     };
     let is_server =
         |name: &str| config.iter().flat_map(Config::servers).any(|server| server.name.as_str() == name);
@@ -120,6 +121,7 @@ next:
         "these operators have access, even if they were removed after the backup (muster operator remove NAME):",
     );
     print::notes(&print::operators(&operators, key.public().fingerprint()));
+    resync.dropped.iter().for_each(|line| print::note(&format!("warning: {line}")));
     if teardown.is_some() {
         print::note(&format!(
             "warning: the backup has an unfinished teardown, which is suspended\nhint: {TEARDOWN_HINT}"

@@ -3,9 +3,13 @@
 use super::*;
 use crate::api::change::Phase;
 use crate::api::erase::EraseNode;
+use crate::api::os_update::ApplySystem;
 use crate::api::teardown::TeardownRequest;
+use crate::core::tests::systems::{KERNEL, running};
 use crate::machines::erasure::list_erasures;
+use crate::recovery::backup::restore::renew;
 use muster_protocol::manifest::Versions;
+use muster_protocol::roster::Operator;
 use muster_protocol::status::{KataSeen, SnapshotCopy, State};
 use muster_protocol::sync::SyncRequest;
 
@@ -95,4 +99,38 @@ fn a_cancelled_teardown_keeps_an_earlier_erase() {
         world.core.tear_down(world.now, by, &request).unwrap();
     }
     assert_eq!(list_erasures(&world.view()).unwrap().len(), 1, "the erase of the removed w is forgotten");
+}
+
+#[test]
+fn a_restored_rollout_asks_for_no_lost_image() {
+    let (mut servers, worker) = Servers::with_worker();
+    let old = servers.build_system("1", KERNEL);
+    servers.worker_has(&worker, Some(running(old)));
+    let lost = servers.build_system("2", KERNEL);
+    servers.apply_system(&ApplySystem::default()).unwrap();
+    let alice = Operator { name: "alice".into(), key: servers.world.operator.public() };
+    servers.world.core.cx.store.write(|tx| renew(tx, &alice, 1, 9)).unwrap();
+    // `muster fetch` and `muster image build --fresh`, as the restore says.
+    servers.world = servers.world.restart().with_artifacts();
+    servers.build_system("3", KERNEL);
+    let mut actions = Vec::new();
+    for round in 0..200 {
+        if round == 20 {
+            servers.apply_system(&ApplySystem::default()).unwrap();
+        }
+        servers.world.pass(4_000);
+        servers.first_is_well();
+        let mut request = worker.request("w", servers.world.now.mono_ms);
+        request.status.systems = Some(running(old));
+        let fail = |(fence, _): &(_, Action)| CommandResult { fence: *fence, outcome: Err("404".into()) };
+        request.results.extend(actions.last().map(fail));
+        for command in servers.world.sync(&worker, &request).commands {
+            let command = servers.world.verified(&command);
+            actions.push((command.fence, command.action));
+        }
+    }
+    assert!(servers.world.core.served().unwrap().iter().all(|file| file.digest != lost.image));
+    let asks_for_lost = matches!(actions.last(), Some((_, Action::WriteSystem { to, .. })) if *to == lost);
+    let status = servers.world.part("w").describe_activity();
+    assert!(!asks_for_lost, "{} attempts, also after muster apply --system: {status:?}", actions.len());
 }

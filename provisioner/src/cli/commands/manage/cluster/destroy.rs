@@ -139,6 +139,7 @@ fn describe_teardown(name: &str, plan: &TeardownPlan, abandon: bool) -> Terms {
         terms.explain("Such a machine takes its old address whenever it starts. To prevent that, turn it on before you destroy \
             the cluster, and run the `muster node erase` that muster status then shows.");
     }
+    terms.explain("Muster cannot list clones of a node, or machines that a restored backup has missed. Erase those yourself.");
     if abandon {
         terms.explain("Machines that are unreachable or fail are abandoned with the cluster's secrets.");
     }

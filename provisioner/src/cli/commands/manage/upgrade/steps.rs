@@ -26,6 +26,7 @@ use crate::cli::terminal::exit::{Code, Failure};
 use crate::cli::terminal::interrupt::explain_on_interrupt;
 use crate::cli::terminal::print;
 use crate::cluster::permit::Disruption;
+use crate::cluster::reasons::Wait;
 use crate::config::checked::Config;
 use crate::config::edit::{self, Draft, EditError, Place};
 use crate::{config, durable};
@@ -259,6 +260,10 @@ fn describe_effects(
 
 fn refuse_while_held(status: &ClusterStatus) -> Result<(), Failure> {
     let holds = [ConditionCode::Frozen, ConditionCode::ClusterStopped, ConditionCode::RolloutPaused];
+    if let Some(node) = status.machines.iter().find(|it| it.conditions.has(ConditionCode::ManifestKept)) {
+        let kept = Wait::KeepsManifest.to_hinted().two_lines();
+        return Err(Code::Failed.because(format!("{}: {kept}", print::clean(&node.name))));
+    }
     match holds.into_iter().find_map(|code| status.cluster.conditions.find(code)) {
         Some(condition) => Err(Code::Failed.because(print::clean(&condition.to_string()))),
         None => Ok(()),

@@ -2,6 +2,7 @@
 
 use super::service::retry;
 use super::{Up, heading};
+use crate::api::apply::Overwrite;
 use crate::api::apply::{Apply, Edit, When};
 use crate::api::routes;
 use crate::boot::dhcp_setting::DhcpSetting;
@@ -187,7 +188,7 @@ docs/configuration.md lists all final choices."
                 );
             }
             let options = PlanOptions { plan: false, force: false, yes, output: Output::Table };
-            apply_file(&self.common, &options)?;
+            apply_file(&self.common, &options, Overwrite::Never)?;
         }
         if edits.iter().any(|edit| edit.when == When::Serve) {
             self.restart_provisioner(client)

@@ -3,10 +3,10 @@
 use crate::config::checked::Config;
 use crate::config::held_identities::find_linked_identity_changes;
 use crate::config::identity::{IdentityChange, NodeIdentity};
-use crate::machines::keys::LaterProgress;
 use muster_protocol::condition::{Condition, ConditionCode};
 use muster_protocol::ids::{NodeName, Role};
 use muster_protocol::keys::Fingerprint;
+use muster_protocol::sync::SyncRequest;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -24,6 +24,28 @@ pub struct LaterKey {
     pub progress: LaterProgress,
 }
 
+impl LaterKey {
+    pub fn new(key: Fingerprint, report: &SyncRequest) -> Self {
+        let progress = match (&report.status.evidence.k3s, &report.server) {
+            (Some(k3s), _) if k3s.unit == "active" => LaterProgress::Active,
+            (_, Some(server)) if server.data.is_empty() => LaterProgress::BlankServer,
+            _ => LaterProgress::Starting,
+        };
+        Self { key, progress }
+    }
+}
+
+/// How far an install that the backup lacks has come, by its own word.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LaterProgress {
+    /// It has no data of etcd.
+    BlankServer,
+    Starting,
+    /// Its k3s runs, so the cluster has accepted its node password.
+    Active,
+}
+
+#[derive(Debug, PartialEq, Eq)]
 pub struct LaterIdentity {
     pub name: NodeName,
     pub role: Role,
@@ -56,6 +78,11 @@ impl LaterIdentity {
 }
 
 impl LaterInstalls {
+    pub fn forget(&mut self, name: &NodeName, key: Fingerprint) {
+        self.identities.remove(name);
+        self.keys.retain(|_, it| it.key != key);
+    }
+
     /// As `find_identity_changes`. A node that was renamed and replaced shares no MAC address with its old entry.
     pub fn find_changes(&self, old: &Config, new: &Config) -> Vec<IdentityChange> {
         find_linked_identity_changes(old, new, |was| self.identities.get(was).map(|later| &later.name))
@@ -85,7 +112,7 @@ impl LaterInstalls {
     }
 
     /// How to admit this key without erasing its machine. That may have been replaced again since.
-    pub(super) fn find_approval(&self, name: &NodeName, key: Fingerprint) -> Option<String> {
+    pub fn find_approval(&self, name: &NodeName, key: Fingerprint) -> Option<String> {
         self.find_progress(name, key)
             .map(|_| format!("muster node approve {name} {key} --replace-key; otherwise turn it off"))
     }
