@@ -11,8 +11,6 @@ use k3s_model::ids::MemberId;
 use k3s_model::world::Event;
 use muster::api::status::MachineState;
 use muster::cluster::permit::Disruption;
-use muster::store::Read;
-use muster::store::rows::CURRENT;
 use muster_protocol::etcd::GateRecord;
 use muster_protocol::ids::{Digest, NodeName, Number, Role};
 use muster_protocol::inventory::DiskId;
@@ -47,6 +45,8 @@ pub(crate) struct Witness {
     /// The retry that each node had at the owner's last one. Until it has the next, it reports an older failure.
     pub(super) retries: Vec<Option<Number>>,
     pub(super) failed_images: BTreeSet<Digest>,
+    /// The SSH keys that each node has lost.
+    revoked_keys: BTreeSet<(NodeName, String)>,
     pub(super) log: Vec<(u64, String)>,
     /// How often the owner has ordered a recovery, a restore or a new start.
     pub(super) ordered_clusters: usize,
@@ -157,8 +157,6 @@ impl Site {
         let saved = self.service.record().restore.as_ref().map(|it| it.fence);
         self.owner.last_restore =
             self.nodes.iter().map(|it| it.local.restored).chain(saved).max().unwrap_or_default();
-        self.witness.failed_values.clear();
-        self.witness.failed_images.clear();
     }
 
     /// Call this once a second.
@@ -398,8 +396,7 @@ impl Site {
         if verdict.is_some_and(|it| *it == TrialVerdict::Failed)
             && reply.manifest.is_none()
             && self.witness.retries.get(id) != Some(&node.signed.get().settings.retry_before)
-            // An old copy of the store does not know what a later manifest says.
-            && self.service.store().get(CURRENT, &format!("manifest/{}", node.name())).unwrap().map(|it| it.number) == status.manifest
+            && !reply.wants_manifest
             && let Some(trials) = &node.trials
         {
             let running = list_fatal_values(&trials.usable(trials.wanted.clone(), node.role()));
@@ -421,9 +418,24 @@ impl Site {
         if let Some(value) = (&has - &had).intersection(&self.witness.failed_values).next() {
             self.violate(format!("a failed value spreads: {value} reaches {}", new.node));
         }
+        if let Some(old) = old {
+            self.check_ssh_keys(new, old);
+        }
         let arguments: Vec<_> =
             new.k3s.shared.iter().flat_map(|(_, values)| values).chain(&new.settings.modules).collect();
         self.log(format!("{} gets {} {arguments:?}, {} fatal", new.node, new.k3s.version, has.len()));
+    }
+
+    fn check_ssh_keys(&mut self, new: &Manifest, old: &Manifest) {
+        let revoked = old.authorized_keys.iter().filter(|key| !new.authorized_keys.contains(key));
+        self.witness.revoked_keys.extend(revoked.map(|key| (new.node.clone(), key.clone())));
+        for key in &new.authorized_keys {
+            if self.witness.revoked_keys.remove(&(new.node.clone(), key.clone()))
+                && !self.owner.ssh_keys.contains(key)
+            {
+                self.violate(format!("a revoked SSH key returns: {}", new.node));
+            }
+        }
     }
 
     /// Call this after a node has judged its settings. Every gateway here is correct, and none is needed to reach a server.

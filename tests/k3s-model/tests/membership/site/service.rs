@@ -20,6 +20,7 @@ use muster::store::rows::{
 use muster::store::{Read, Store, View, saved};
 use muster_protocol::ids::{Arch, ClusterId, Digest, Mac, NodeName};
 use muster_protocol::keys::SecretKey;
+use muster_protocol::manifest::Manifest;
 use muster_protocol::roster::Operator;
 use muster_protocol::signed::{Delegation, OnlineKey, Signed, Trust};
 use muster_protocol::wire::{self, Wire};
@@ -220,12 +221,20 @@ impl Service {
     }
 }
 
-fn open(store: Store, file: Result<Config, ConfigError>) -> Core {
+fn make_online_key() -> OnlineKey {
     let secret = SecretKey::from_seed([0xf2; 32]);
     let delegation = Delegation { number: 1, online: secret.public().verify };
     let delegation = Signed::by_key(TRUST.cluster, &SecretKey::from_seed(ROOT_SEED), &delegation);
-    let config = in_force(&store, "lab", file, 0).unwrap();
-    let online = OnlineKey { secret, delegation, number: 1 };
+    OnlineKey { secret, delegation, number: 1 }
+}
+
+/// The bytes that a node has saved of this manifest.
+pub(super) fn sign_again(manifest: &Manifest) -> Signed<Manifest> {
+    Signed::by_online(TRUST.cluster, &make_online_key(), manifest)
+}
+
+fn open(store: Store, file: Result<Config, ConfigError>) -> Core {
+    let (config, online) = (in_force(&store, "lab", file, 0).unwrap(), make_online_key());
     let artifacts = "/nonexistent/artifacts".into();
     Core::open(Context { store, config, trust: TRUST.clone(), online, artifacts }).unwrap()
 }

@@ -175,6 +175,9 @@ impl Site {
     }
 
     pub(crate) fn take(&mut self, step: Step) {
+        if !self.is_over() {
+            self.apply_lost_file_if_due();
+        }
         match step {
             _ if self.is_over() => {}
             Step::Wait(seconds) => self.run_for(seconds),

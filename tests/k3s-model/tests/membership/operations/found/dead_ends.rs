@@ -211,3 +211,13 @@ fn a_backup_from_before_the_cluster_gets_a_hint_if_only_a_learner_is_left() {
         ],
     );
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_replaced_server_that_still_leads_etcd_gets_a_hint() {
+    let steps = [Ask(Rename(0)), Wait(4), Suffer(CutFromProvisioner(0)), Wait(35), Ask(NewPc(0)), Wait(200)];
+    let mut site = fork_installed(WITH_ADOPTED);
+    steps.into_iter().for_each(|step| site.take(step));
+    assert!(site.describe().contains("still leads etcd"), "{}", site.describe());
+    check(WITH_ADOPTED, &steps);
+}

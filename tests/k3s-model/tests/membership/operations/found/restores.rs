@@ -525,12 +525,8 @@ fn two_later_installs_do_not_take_turns_in_being_approved() {
 
 #[test]
 #[ignore = "slow"]
-fn the_status_says_that_no_edit_reaches_a_needed_server_after_a_restore() {
+fn an_ssh_key_reaches_a_needed_server_at_once_after_a_restore() {
     let mut site = Site::install(Shape::new(3, 0));
-    let look = |site: &Site| {
-        let has_keys = !site.node(0).unwrap().manifest().authorized_keys.is_empty();
-        (has_keys, site.describe().contains("not even a revoked SSH key"))
-    };
     site.request(AddModule).unwrap();
     site.recover();
     site.save_backup();
@@ -538,10 +534,7 @@ fn the_status_says_that_no_edit_reaches_a_needed_server_after_a_restore() {
     site.request(RestoreProvisioner).unwrap();
     site.request(Edit { key: "ssh/authorized_keys", place: 0, removes: false }).unwrap();
     site.run_for(30);
-    assert_eq!(look(&site), (false, true));
-    site.switch_on(2);
-    site.run_for(120);
-    assert_eq!(look(&site), (true, false));
+    assert!(!site.node(0).unwrap().manifest().authorized_keys.is_empty());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::site::Site;
-use crate::site::service::{TRUST, through_wire};
+use crate::site::service::{TRUST, sign_again, through_wire};
 use muster::context::Requester;
 use muster_agent::node::k3s::gate::decide::StartMode;
 use muster_agent::node::run::commands::log::fences;
@@ -100,6 +100,8 @@ impl Site {
             wants_restart: run.memory.wants_restart,
             held: run.seen.is_held && run.seen.unit.is_down(),
             prepared: run.memory.has_files.then(|| node.manifest().versions()),
+            manifest: (run.memory.shows_manifest && !node.systems.has_old_agent())
+                .then(|| sign_again(node.signed.get())),
             results: run.log.results(),
             workloads: run.applier.report.clone(),
             ..SyncRequest::new(status, node.numbers.seen())
@@ -113,6 +115,7 @@ impl Site {
             .then(|| Requester { key: node.key, address: node.address().into() })?;
         let reply = self.service.call(|core, now| core.sync(now, &from, request).unwrap())?;
         self.nodes[id].run.uplink.answered_at = reply.backup_is_current.map(|_| self.now);
+        self.note_witness_of_cancels(id);
         if reply.may_restart_k3s {
             self.check_quorum_without(id, "a permit to restart k3s");
         }

@@ -12,10 +12,16 @@ use muster_protocol::ids::{Digest, Role};
 use muster_protocol::snapshot::FromSnapshot;
 use muster_protocol::wire;
 
+/// A server has got some reply after this time, even on a lossy network.
+const SETTLE_MS: u64 = 20_000;
+
 impl Site {
     pub(crate) fn save_backup(&mut self) {
         self.owner.backup = Some(self.service.copy_rows());
         self.owner.confirmed_in_backup.clone_from(&self.owner.confirmations);
+        self.owner.failed_in_backup =
+            (self.witness.failed_values.clone(), self.witness.failed_images.clone());
+        self.owner.installs_in_backup = self.nodes.len();
         (0..self.nodes.len()).find_map(|id| self.save_snapshot(Server(id)));
     }
 
@@ -26,7 +32,7 @@ impl Site {
         Some(())
     }
 
-    /// The provisioner cannot know what has failed since its backup.
+    /// What has failed since the backup counts again as soon as a node reports it.
     pub(super) fn restore_provisioner(&mut self, renumbers: bool) -> Result<(), String> {
         let rows = self.owner.backup.clone().ok_or("there is no backup")?;
         // As `muster restore`, but two restores may follow each other within a second here.
@@ -42,11 +48,39 @@ impl Site {
             .extend(revived.map(|it| Confirmation { command: ErasingCommand::OldStore, ..*it }));
         self.service.restore(rows, generation);
         self.forget_since_backup();
-        // The backup may hold an order to update.
+        let (values, images) = &self.owner.failed_in_backup;
+        self.witness.failed_values.retain(|it| values.contains(it));
+        self.witness.failed_images.retain(|it| images.contains(it));
+        self.owner.forgotten_installs.extend(self.owner.installs_in_backup..self.nodes.len());
+        // The copy may hold an order to update.
         self.owner
             .retried_images
             .extend(self.service.record().rollout.queue.iter().map(|next| next.to.id.image));
-        self.apply_lost_file()
+        let is_witness = |node: &&Node| {
+            node.role() == Role::Server
+                && node.run.uplink.answered_at > Some(self.owner.last_cancel_at + SETTLE_MS)
+                && self.service.row(node.name()).key() == Some(node.key.fingerprint())
+        };
+        self.owner.witnesses_of_cancels = self.nodes.iter().filter(is_witness).map(|it| it.slot.0).collect();
+        let wait_ms = [0, 10_000, 60_000, 600_000][(self.random.below(4) + self.now / 1000) as usize % 4];
+        self.owner.lost_file_due = Some(self.now + wait_ms);
+        Ok(())
+    }
+
+    /// Call this when the provisioner has heard this node.
+    pub(crate) fn note_witness_of_cancels(&mut self, id: usize) {
+        if self.owner.witnesses_of_cancels.contains(&id) {
+            self.owner.confirmations.retain(|it| it.command != ErasingCommand::OldStore);
+        }
+    }
+
+    /// Call this between steps. Returns whether the owner's wait is over.
+    pub(crate) fn apply_lost_file_if_due(&mut self) -> bool {
+        if self.owner.lost_file_due.take_if(|due| *due <= self.now).is_some() {
+            let outcome = self.apply_lost_file();
+            self.log_outcome("the newest file", &outcome);
+        }
+        self.owner.lost_file_due.is_none()
     }
 
     pub(super) fn apply_lost_file(&mut self) -> Result<(), String> {

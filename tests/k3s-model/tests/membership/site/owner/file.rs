@@ -5,7 +5,7 @@ use crate::site::machine::{DATA_DISK, mac};
 use crate::site::node::FATAL;
 use crate::site::workloads::upload_files;
 use crate::site::{Shape, Site};
-use muster::api::apply::Apply;
+use muster::api::apply::{Apply, Overwrite};
 use muster::api::artifacts::ArtifactKind;
 use muster::api::routes;
 use muster_protocol::ids::{NodeName, Role};
@@ -85,7 +85,7 @@ impl File {
         }
     }
 
-    pub(super) fn set_toml(&mut self, key: &str, toml: &str) {
+    pub(crate) fn set_toml(&mut self, key: &str, toml: &str) {
         *self.item(key) = Item::Value(toml.parse().unwrap());
     }
 
@@ -152,6 +152,14 @@ impl Site {
 
     /// A file that needs a reinstall is applied with that.
     pub(crate) fn apply(&mut self, edit: impl FnOnce(&mut File)) -> Result<(), String> {
+        self.apply_as(Overwrite::IfChanged, edit)
+    }
+
+    pub(crate) fn apply_as(
+        &mut self,
+        overwrite: Overwrite,
+        edit: impl FnOnce(&mut File),
+    ) -> Result<(), String> {
         let mut file = self.pull();
         edit(&mut file);
         self.service.register(ArtifactKind::K3s, &format!("v1.36.{}+k3s1", file.patch()), file.patch());
@@ -161,12 +169,13 @@ impl Site {
         } else {
             Default::default()
         };
-        match self.ask(routes::APPLY, &Apply { text: text.clone(), manifests, ..Apply::default() }) {
+        match self.ask(routes::APPLY, &Apply { text: text.clone(), manifests, overwrite, ..Apply::default() })
+        {
             Err(refusal) if refusal.contains("applies this file") => {
                 let place = self.find_place(refusal.split('`').nth(1).unwrap()).unwrap();
                 self.reinstall(place, None, Some(text))
             }
-            answer => answer.map(drop),
+            answer => answer.map(|_| self.owner.ssh_keys.clone_from(&self.service.config().authorized_keys)),
         }
     }
 

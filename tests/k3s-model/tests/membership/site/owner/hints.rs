@@ -8,6 +8,7 @@ use crate::site::machine::mac;
 use crate::site::node::FATAL;
 use crate::site::node::Node;
 use muster::api::admission::Approve;
+use muster::api::apply::Overwrite;
 use muster::api::node::NodeAction;
 use muster::api::rollout::RolloutAction;
 use muster::api::routes;
@@ -126,6 +127,13 @@ impl Site {
             );
         } else if says("if it has a fresh OS") && self.node(named?).is_some() {
             return None;
+        } else if says("muster apply --overwrite") {
+            return Some(self.apply_as(Overwrite::Always, |_| {}));
+        } else if says("muster apply with your newest cluster.toml") {
+            return self.owner.lost_file.is_some().then(|| self.apply_lost_file());
+        } else if says("if its OS image is at fault") {
+            let is_bad = self.node(named?)?.systems.is_bad();
+            return is_bad.then(|| self.send_request(Request::Reinstall(named.unwrap())));
         } else if says("muster apply with the newest file") || says("muster apply on the host") {
             return Some(self.apply(|_| {}));
         } else if says("raise `version`") {
@@ -262,7 +270,7 @@ impl Site {
     }
 
     /// No hint calls such a machine retired, even if a restored `cluster.toml` lacks its MAC address.
-    fn is_admitted(&self, at: usize) -> bool {
+    pub(super) fn is_admitted(&self, at: usize) -> bool {
         (0..self.places())
             .any(|place| self.service.row(&self.name(place)).key() == Some(self.read_screen(at)))
     }

@@ -47,6 +47,17 @@ pub(super) struct Owner {
     colleagues: colleagues::Colleagues,
     backup: Option<MemoryRows>,
     confirmed_in_backup: Vec<Confirmation>,
+    failed_in_backup: (BTreeSet<String>, BTreeSet<Digest>),
+    last_cancel_at: u64,
+    /// The servers that have heard from the provisioner since that cancel, before its store was put back.
+    witnesses_of_cancels: BTreeSet<usize>,
+    /// The installs that were made between a backup and its restore.
+    forgotten_installs: BTreeSet<usize>,
+    installs_in_backup: usize,
+    /// Those in the file that was applied last.
+    pub(super) ssh_keys: Vec<String>,
+    /// When the owner gets round to `lost_file`.
+    lost_file_due: Option<u64>,
     /// What was applied before the provisioner went back to that backup, or what could not be applied again.
     lost_file: Option<String>,
     /// The last OS image that was built after the first.
@@ -72,7 +83,7 @@ enum ErasingCommand {
     Reinstall,
     Erase,
     Teardown,
-    /// It is in a copy of the store that was put back by hand. Until a node shows that, nobody can know of its cancel.
+    /// It is in a copy of the store that was put back by hand. Only a server can tell of its cancel.
     OldStore,
 }
 

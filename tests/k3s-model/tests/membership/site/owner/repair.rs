@@ -8,7 +8,6 @@ use crate::site::Site;
 use crate::site::faults::Fault;
 use crate::site::machine::Contents;
 use crate::site::node::FATAL;
-use muster::api::node::NodeAction;
 use muster::api::status::{ClusterStatus, MachineState};
 use muster_protocol::condition::ConditionCode;
 use muster_protocol::staged::StagedSettings;
@@ -69,9 +68,11 @@ impl Site {
         self.violate(format!("the hints do not lead to a ready cluster: {lack}"));
     }
 
-    /// Returns what the owner would do about a hung kubelet or a bad image, for which Muster can have no hint.
+    /// Returns what the owner would do about a hung kubelet, for which Muster can have no hint.
     fn repair_own_faults(&mut self) -> Vec<Hint> {
-        let _refused = self.apply_lost_file();
+        if self.apply_lost_file_if_due() {
+            let _refused = self.apply_lost_file();
+        }
         let mut file = self.pull();
         file.delete_fatal_values();
         if self.service.config().text.contains(FATAL) || file.list(ARGUMENTS) != self.pull().list(ARGUMENTS) {
@@ -111,16 +112,9 @@ impl Site {
                 Some(node) if node.run.has_hung_kubelet => self.power_cycle(at),
                 Some(_) | None => {}
             }
-            let action = match self.node(place) {
-                // An install has no trial, so it can get a bad image that no node has tried.
-                Some(node) if node.systems.is_bad() && !node.systems.is_on_trial() => NodeAction::Reinstall,
-                Some(node) if node.run.has_hung_kubelet => NodeAction::Reboot,
-                Some(_) | None => continue,
-            };
-            hints.push(Hint {
-                place: Some(place),
-                text: format!("muster node {action:?} {name}").to_lowercase(),
-            });
+            if self.node(place).is_some_and(|node| node.run.has_hung_kubelet) {
+                hints.push(Hint { place: Some(place), text: format!("muster node reboot {name}") });
+            }
         }
         hints
     }
@@ -151,6 +145,10 @@ impl Site {
             return Some(format!("{} is not ready", self.name(place)));
         }
         let lacks = [
+            (
+                status.machines.iter().any(|it| it.conditions.has(ConditionCode::ManifestKept)),
+                "a node keeps its manifest",
+            ),
             (!self.is_quiet(), "an operation does not end"),
             (self.lacks_manifests(status), "the manifests are not applied"),
             (

@@ -312,6 +312,7 @@ impl Site {
             Some(_) => return,
         };
         let place = place % self.places();
+        self.owner.last_cancel_at = self.now;
         self.owner.confirmations.retain(|it| (it.place, it.command) != (place, command));
     }
 

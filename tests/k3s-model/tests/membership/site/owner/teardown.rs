@@ -26,6 +26,7 @@ impl Site {
 
     pub(super) fn cancel_teardown(&mut self) -> Result<(), String> {
         self.ask(routes::TEAR_DOWN, &TeardownRequest::Cancel)?;
+        self.owner.last_cancel_at = self.now;
         self.owner.confirmations.retain(|it| it.command != ErasingCommand::Teardown);
         Ok(())
     }
@@ -40,7 +41,7 @@ impl Site {
         Ok(())
     }
 
-    /// Nobody knows of a clone, and a backup knows of no later install.
+    /// The command warns of clones, and of machines that a backup has missed.
     fn check_secrets(&mut self, plan: &TeardownPlan) {
         for at in 0..self.machines.len() {
             let Some(node) = self.installed_on(at).map(|id| &self.nodes[id]) else { continue };
@@ -49,8 +50,8 @@ impl Site {
                     .former_disks
                     .iter()
                     .any(|it| it.ends_with(&format!("DISK-{}", self.machines[at].disk.serial)));
-            let is_unknown =
-                self.owner.has_restored_provisioner || self.machines.iter().any(|it| it.is_clone);
+            let is_unknown = self.owner.forgotten_installs.contains(&node.slot.0) && !self.is_admitted(at)
+                || self.nodes.iter().any(|it| it.key == node.key && self.machines[it.at].is_clone);
             if node.marker.is_some() && node.certificates_end.is_some() && !is_named && !is_unknown {
                 self.violate(format!(
                     "a teardown leaves secrets on a disk that it does not name: machine {at}"
