@@ -279,8 +279,13 @@ impl Disaster {
         let section =
             PAGE.split("\n#").find(|section| section.lines().next().unwrap().contains(heading)).unwrap();
         let blocks = section.split("```").skip(1).step_by(2);
-        let commands: Vec<&str> =
+        let mut commands: Vec<&str> =
             blocks.flat_map(str::lines).map(str::trim).filter(|line| !line.is_empty()).collect();
+        if commands.is_empty() {
+            let steps =
+                section.lines().filter(|line| line.get(1..).is_some_and(|it| it.starts_with(". Run `")));
+            commands.extend(steps.flat_map(|step| step.split('`').skip(1).step_by(2)));
+        }
         assert!(!commands.is_empty(), "{section}");
         let key = self.machine(1).key().map(|key| key.public().fingerprint().to_string()).unwrap_or_default();
         for command in commands {
