@@ -261,3 +261,13 @@ async fn the_options_of_an_upgrade_are_never_reverted_after_the_switch() {
     assert!(worker.has_option());
     assert_eq!(root.settings_trials().unwrap().proven, StagedSettings::of(worker.node.local.manifest.get()));
 }
+
+#[tokio::test]
+async fn a_revert_that_cannot_be_saved_is_not_called_done() {
+    let (root, mut worker) = trying(4, add_option).await;
+    worker.run(10, false, true).await;
+    root.remove(SETTINGS_TRIALS).unwrap();
+    std::fs::create_dir(root.path(SETTINGS_TRIALS)).unwrap();
+    worker.run(1000, false, true).await;
+    assert!(worker.seen.failures.concat().contains("stays in effect"), "{:?}", worker.seen);
+}
