@@ -40,8 +40,8 @@ for arch in x86_64 aarch64; do
     "$dist/muster-$(uname -m)" image compose --netboot "$(images/netboot/build.sh "$arch")" \
         --agent "$dist/muster-agent-$arch" --output "target/boot-$arch.efi"
 done
-row "boot image x86_64" target/boot-x86_64.efi 32
-row "boot image aarch64" target/boot-aarch64.efi 40
+row "boot image x86_64" target/boot-x86_64.efi 40
+row "boot image aarch64" target/boot-aarch64.efi 48
 # The benches share the unoptimised build of the tests. It is made here, so that a bench that does not compile is an
 # error and not a missed budget.
 cargo build --quiet --locked --workspace --bench serve --bench install_write --bin lab

@@ -9,12 +9,13 @@
 . "$(dirname "$0")/../../scripts/lib.sh"
 # shellcheck source=images/netboot/kernel.sh
 . "$repo/images/netboot/kernel.sh"
+# shellcheck source=images/netboot/drivers.sh
+. "$repo/images/netboot/drivers.sh"
 
 arch=${1:?usage: build.sh ARCH}
 efi=$(efi_arch "$arch")
 here=$repo/images/netboot
 debian13=$repo/scripts/debian13.sh
-column() { sed 's/#.*//; s/[[:space:]].*//; /^$/d' "$@"; }
 mapfile -t packages < <(column "$here/packages")
 
 "$debian13" update "$arch"
@@ -30,7 +31,7 @@ fi
 microcode=$here/microcode.$arch
 if [ -e "$microcode" ]; then packages+=(intel-microcode amd64-microcode); fi
 versions=$("$debian13" versions "$arch" "${packages[@]}" && echo "$kernel_versions")
-recipe=("$here"/{build,kernel}.sh "${module_lists[@]}")
+recipe=("$here"/{build,kernel,drivers}.sh "$here/modules.excluded" "${module_lists[@]}")
 [ ! -e "$microcode" ] || recipe+=("$microcode")
 [ -z "$pack" ] || recipe+=("$here/pack-kernel.sh" "$here"/unpack/Cargo.lock "$here"/unpack/src/*)
 key=$({ cat "${recipe[@]}" && echo "$versions${spark##*/}"; } | short_hash)
@@ -47,7 +48,7 @@ mkdir -p "$debs" "$root"/{bin,dev,etc,proc,run,sys,tmp,mnt,lib/firmware} "$parts
 "$debian13" unpack "$arch" "$debs" "${packages[@]}"
 unpack_kernel "$arch" "$debs"
 
-# --- modules: the listed ones and all they depend on, unpacked, so that the agent needs no xz ---
+# --- modules: the listed ones, the NIC drivers and all they depend on ---
 # kmod looks below DIR/lib/modules.
 [ -e "$debs/lib" ] || ln -s usr/lib "$debs/lib"
 depmod -b "$debs" "$release"
@@ -62,29 +63,34 @@ while read -r name; do
         missing+=("$name")
     fi
 done < <(column "${module_lists[@]}")
+mapfile -t nics < <(list_nic_drivers "$debs/lib/modules/$release")
+# The agent loads these last, so that the NICs of the listed drivers keep their names.
+printf '%s\n' "${nics[@]}" | grep -vxFf <(sed 's|.*/||; s/\.ko.*//; y/-/_/' "$wanted") >"$work/modules.late"
+cp "$wanted" "$work/listed"
+# Few machines need the others, so they stay compressed if the kernel can load them so. That shortens every boot.
+stays_compressed() { # FILE
+    ! grep -qF "$1" "$work/listed" &&
+        grep -qsx CONFIG_MODULE_DECOMPRESS=y "$debs/boot/config-$release" "$debs/lib/modules/$release/config"
+}
+modprobe -d "$debs" -S "$release" --show-depends --all "${nics[@]}" >>"$wanted"
 sed -n 's/^insmod \([^ ]*\).*/\1/p' "$wanted" | sort -u >"$work/files"
 to=$root/lib/modules/$release
 while read -r file; do
     target=$to/${file#"$debs/lib/modules/$release/"}
     mkdir -p "$(dirname "$target")"
+    if stays_compressed "$file"; then cp "$file" "$target"; continue; fi
     case $file in
     *.xz) xz -dc "$file" >"${target%.xz}" ;;
     *.zst) zstd -qdc "$file" >"${target%.zst}" ;;
     *) cp "$file" "$target" ;;
     esac
 done <"$work/files"
-cp "$debs/lib/modules/$release"/modules.{order,builtin,builtin.modinfo} "$to/"
+cp "$debs/lib/modules/$release"/modules.{order,builtin,builtin.modinfo} "$work/modules.late" "$to/"
 depmod -b "$root" "$release"
 # The agent reads the text forms.
 rm -f "$to"/modules.*.bin "$to"/modules.{symbols,devname,builtin.modinfo,order,weakdep}
 
-# --- firmware: what these modules ask for, as far as the packages have it ---
-find "$to" -name '*.ko' -exec modinfo -F firmware {} + | sort -u | while read -r name; do
-    from=$debs/usr/lib/firmware/$name
-    [ -e "$from" ] || continue
-    mkdir -p "$(dirname "$root/lib/firmware/$name")"
-    cp -L "$from" "$root/lib/firmware/$name"
-done
+copy_firmware "$to" "$debs/usr/lib/firmware" "$root/lib/firmware"
 # `ice` asks for its package by this name at run time only.
 ddp=$debs/usr/lib/firmware/intel/ice/ddp/ice.pkg
 if [ -e "$ddp" ]; then install -D -m 644 "$(readlink -f "$ddp")" "$root/lib/firmware/intel/ice/ddp/ice.pkg"; fi

@@ -10,6 +10,8 @@
 . "$(dirname "$0")/../../scripts/lib.sh"
 # shellcheck source=images/netboot/kernel.sh
 . "$repo/images/netboot/kernel.sh"
+# shellcheck source=images/netboot/drivers.sh
+. "$repo/images/netboot/drivers.sh"
 
 arch=${1:?usage: build.sh ARCH}
 for_containers=${2:-}
@@ -23,7 +25,7 @@ choose_kernel "$arch"
 if wants_nvidia; then nvidia_modules=$("$repo/images/nvidia/modules.sh" "$release"); fi
 if wants_spark; then nvidia_modules=$spark/modules; fi
 base=$("$here/base.sh" "$arch")
-firmware=(firmware-realtek firmware-misc-nonfree firmware-intel-misc firmware-intel-graphics)
+mapfile -t firmware < <(column "$repo/images/netboot/packages" | grep '^firmware-')
 builds=$cache/node${for_containers:+-containers}
 if wants_backports || wants_gpu_driver || [ ${#extra_packages[@]} != 0 ]; then builds+=-custom; fi
 # mkfs.erofs of Debian 13, because Debian 12's makes larger images. It runs here, so it is this machine's.
@@ -31,6 +33,7 @@ tools=$("$debian13" closure "$(uname -m)" erofs-utils)
 key=$({
     (cd "$here" && find . -type f ! -name base.sh -exec sha256sum {} + | sort -k2 && find . -type l -printf '%p %l\n' | sort)
     basename "$base"
+    cat "$repo"/images/netboot/{drivers.sh,modules.excluded}
     if wants_gpu_driver; then cat "$repo"/images/nvidia/{install.sh,services.conf} "$nvidia_modules"/*; fi
     "$debian13" versions "$arch" "${firmware[@]}"
     echo "$kernel_versions${spark##*/}"
@@ -46,7 +49,6 @@ work=$(mktemp -d "$builds/.build-XXXXXX")
 trap 'rm -rf "$work"' EXIT
 root=$work/root debs=$work/debs parts=$work/parts
 mkdir -p "$root" "$debs" "$parts"
-column() { sed 's/#.*//; s/[[:space:]].*//; /^$/d' "$1"; }
 tar -C "$root" --numeric-owner -xpf "$base"
 
 # --- modules of the boot image's kernel, without those no node needs; zstd, because xz takes five times as long
@@ -58,33 +60,27 @@ add_modules() {
     # Newer packages have the kernel and its configuration beside the modules.
     rm -f "$modules"/vmlinuz*
     [ ! -e "$modules/config" ] || install -D "$modules/config" "$debs/boot/config-$release"
-    # Intel's graphics drivers depend on modules in pruned folders, such as HDMI's remote control.
-    keep() { # MODULE
-        local file needed
-        file=$(find "$modules" -name "${1//[-_]/[-_]}.ko.*" -printf '%P')
-        if [ -z "$file" ] || [ -e "$work/kept/$file" ]; then return; fi
-        install -D -m 644 "$modules/$file" "$work/kept/$file"
-        for needed in $(modinfo -F depends "$modules/$file" | tr , ' '); do keep "$needed"; done
-    }
-    mkdir "$work/kept"
-    keep i915
-    keep xe
-    while read -r folder; do rm -rf "$modules/kernel/$folder"; done < <(column "$here/modules.pruned")
-    cp -a "$work/kept/." "$modules/"
-    # shellcheck disable=SC2016 # for the inner shell
-    find "$modules" -name '*.ko.xz' -print0 |
-        xargs -0 -r -n 64 -P "$(nproc)" sh -ec 'xz -d "$@"; for f; do zstd -q -9 --rm "${f%.xz}"; done' sh
+    [ -e "$debs/lib" ] || ln -s usr/lib "$debs/lib"
+    depmod -b "$debs" "$release"
+    mapfile -t nics < <(list_nic_drivers "$modules")
+    mapfile -t graphics < <(grep -oP '^[^:]*/\K(i915|xe)(?=\.ko)' "$modules/modules.dep")
+    to=$root/usr/lib/modules/$release
     mkdir -p "$root/usr/lib/modules" "$root/usr/lib/firmware"
-    cp -a "$modules" "$root/usr/lib/modules/"
+    cp -a "$modules" "$to"
+    while read -r folder; do rm -rf "$to/kernel/$folder"; done < <(column "$here/modules.pruned")
+    # These depend on modules in pruned folders, such as raw flash and HDMI's remote control.
+    list_module_files "$debs" "$release" "${nics[@]}" "${graphics[@]}" | (cd "$modules" && xargs cp -a --parents -t "$to")
+    # shellcheck disable=SC2016 # for the inner shell
+    find "$to" -name '*.ko.xz' -print0 |
+        xargs -0 -r -n 64 -P "$(nproc)" sh -ec 'xz -d "$@"; for f; do zstd -q -9 --rm "${f%.xz}"; done' sh
     depmod -b "$root" "$release"
     # Longhorn reads the kernel's configuration to find out whether it supports NFS and dm-crypt.
     install -D -m 644 "$debs/boot/config-$release" "$root/boot/config-$release"
-    find "$root/usr/lib/modules/$release" -name '*.ko.zst' -exec modinfo -F firmware {} + | sort -u | while read -r name; do
-        from=$debs/usr/lib/firmware/$name
-        [ -e "$from" ] || continue
-        mkdir -p "$(dirname "$root/usr/lib/firmware/$name")"
-        cp -L "$from" "$root/usr/lib/firmware/$name"
-    done
+    copy_firmware "$to" "$debs/usr/lib/firmware" "$root/usr/lib/firmware"
+    lacking=$(list_lacking_files "$debs" "$root" "$release" "${nics[@]}" | xargs)
+    if [ -z "$lacking" ]; then return; fi
+    lacking="the node image lacks files for NIC drivers of the boot image: $lacking"
+    if wants_backports || wants_spark; then say "warning: $lacking"; else die "$lacking" "correct images/node/modules.pruned"; fi
 }
 [ -n "$for_containers" ] || add_modules
 if wants_spark; then cp -a "$spark/driver/." "$root"; fi

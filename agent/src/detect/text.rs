@@ -31,7 +31,7 @@ pub(crate) fn number(path: impl AsRef<Path>) -> Option<u64> {
 }
 
 /// True only if the attribute is `1`.
-pub(super) fn flag(path: impl AsRef<Path>) -> bool {
+pub(crate) fn flag(path: impl AsRef<Path>) -> bool {
     number(path) == Some(1)
 }
 

@@ -3,6 +3,8 @@
 //! Drivers can bring new devices, so the boot repeats this while it waits for disks or the network.
 
 use super::modules::{Index, find_options, is_blacklisted};
+use super::thunderbolt;
+use crate::detect::text;
 use nix::errno::Errno;
 use nix::kmod::{ModuleInitFlags, finit_module};
 use std::collections::BTreeSet;
@@ -14,6 +16,8 @@ pub(super) struct Coldplug {
     index: Index,
     seen: BTreeSet<String>,
     loaded: BTreeSet<PathBuf>,
+    /// The late NIC drivers that devices have asked for. `None` once those may load.
+    postponed: Option<Vec<String>>,
     allows_pstore: bool,
     /// It was to be loaded before it was allowed.
     wants_pstore: bool,
@@ -31,6 +35,7 @@ impl Coldplug {
             index,
             seen: BTreeSet::new(),
             loaded: BTreeSet::new(),
+            postponed: Some(Vec::new()),
             allows_pstore: false,
             wants_pstore: false,
         }
@@ -42,17 +47,41 @@ impl Coldplug {
 
     /// Loads the drivers of new devices. Returns how many modules were loaded.
     pub(super) fn pass(&mut self) -> usize {
+        if self.postponed.is_none() {
+            thunderbolt::authorize(Path::new("/"));
+        }
         let mut new = aliases(Path::new("/sys"));
         new.retain(|alias| !self.seen.contains(alias));
         let before = self.loaded.len();
         for alias in new {
             let wanted: Vec<String> = self.index.wanted(&alias).into_iter().map(str::to_owned).collect();
             for module in wanted {
-                self.load(&module);
+                match self.postponed.as_mut().filter(|_| self.index.is_late(&module)) {
+                    Some(postponed) => postponed.push(module),
+                    None => self.load(&module),
+                }
             }
             self.seen.insert(alias);
         }
         self.loaded.len() - before
+    }
+
+    /// Whether [`Self::add_late_nics`] may add a port.
+    pub(super) fn has_late_nics(&self) -> bool {
+        self.postponed.as_ref().is_some_and(|it| !it.is_empty())
+            || thunderbolt::list_waiting(Path::new("/")).iter().any(|it| it.is_protected)
+    }
+
+    /// Whether a late driver or a Thunderbolt tunnel has brought this port.
+    pub(super) fn is_late_port(&self, name: &str) -> bool {
+        let device = Path::new("/sys/class/net").join(name).join("device");
+        text::link_name(device.join("driver/module")).is_some_and(|module| self.index.is_late(&module))
+            || text::attribute(device.join("removable")).as_deref() == Some("removable")
+    }
+
+    /// The kernel names ports in the order of their arrival. So those that earlier boot images lacked must come last.
+    pub(super) fn add_late_nics(&mut self) {
+        self.postponed.take().into_iter().flatten().for_each(|module| self.load(&module));
     }
 
     /// From now on, a kernel panic may be written to the firmware.

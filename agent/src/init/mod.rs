@@ -8,6 +8,8 @@ mod phases;
 
 /// The state of one boot.
 mod machine;
+/// Connects Thunderbolt devices.
+mod thunderbolt;
 /// When each stage began and how long it took.
 pub mod timeline;
 

@@ -16,6 +16,7 @@ pub(super) struct Index {
     aliases: BTreeMap<String, Vec<(String, String)>>,
     modules: BTreeMap<String, Module>,
     builtin: BTreeSet<String>,
+    late: BTreeSet<String>,
     soft_needs: BTreeMap<String, Vec<String>>,
 }
 
@@ -40,6 +41,7 @@ impl Index {
             &text("modules.builtin"),
             &text("modules.softdep"),
         );
+        index.late = text("modules.late").lines().map(normalized).collect();
         index.folder = folder.into();
         index
     }
@@ -65,6 +67,11 @@ impl Index {
             index.soft_needs.entry(normalized(module)).or_default().extend(before.map(str::to_owned));
         }
         index
+    }
+
+    /// Whether this NIC driver loads after all others.
+    pub(super) fn is_late(&self, module: &str) -> bool {
+        self.late.contains(module)
     }
 
     pub(super) fn is_empty(&self) -> bool {

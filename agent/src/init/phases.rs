@@ -101,18 +101,34 @@ fn modules(machine: &mut Machine) -> anyhow::Result<()> {
         );
     }
     coldplug::install_modprobe().context("installing the kernel's modprobe")?;
-    // The first pass loads the drivers of buses, the next one those of the devices on them.
-    let mut loaded = 0;
-    loop {
-        match machine.coldplug.pass() {
-            0 => break,
-            new => loaded += new,
-        }
+    let mut loaded = load_drivers(machine, 0);
+    let has_late_nics = machine.coldplug.has_late_nics();
+    if has_late_nics {
+        loaded += load_drivers(machine, ENUMERATION_MS);
+    }
+    machine.coldplug.add_late_nics();
+    if has_late_nics {
+        loaded += load_drivers(machine, ENUMERATION_MS);
     }
     machine.coldplug.load(coldplug::PSTORE);
     tracing::info!(loaded, "drivers");
     machine.power_button = PowerButton::open(Path::new("/"));
     Ok(())
+}
+
+/// How long a device behind USB or Thunderbolt may take to appear.
+const ENUMERATION_MS: u64 = 2_000;
+
+/// Ends when no driver has loaded for `quiet_ms`. One pass loads the drivers of buses, the next those of their devices.
+fn load_drivers(machine: &mut Machine, quiet_ms: u64) -> usize {
+    let (mut loaded, mut changed_ms) = (0, uptime_ms());
+    loop {
+        match machine.coldplug.pass() {
+            0 if uptime_ms() >= changed_ms + quiet_ms => return loaded,
+            0 => end::pause(Duration::from_millis(100)),
+            new => (loaded, changed_ms) = (loaded + new, uptime_ms()),
+        }
+    }
 }
 
 /// `muster image build` puts the cluster's trust file here.

@@ -73,8 +73,3 @@ class Images(unittest.TestCase):
         self.assert_refused("`intel-microcode 4` is not in")
         self.kernel = "6.13"
         self.assert_refused("different kernels")
-
-    def test_the_boot_images_packages_cover_the_node_images_firmware(self) -> None:
-        """The node image's manifest does not list its firmware, so its notices come from the boot image's packages."""
-        [firmware] = re.findall(r"^firmware=\(([^)]*)\)", (REPO / "images/node/build.sh").read_text(), re.MULTILINE)
-        self.assertLessEqual(set(firmware.split()), set(re.findall(r"^\S+", (REPO / "images/netboot/packages").read_text(), re.MULTILINE)))
