@@ -37,6 +37,8 @@ pub const HOME: &str = "/var/lib/muster";
 pub const KEY: &str = "/var/lib/muster/node.key";
 pub const TRUST: &str = "/var/lib/muster/trust";
 pub const MANIFEST: &str = "/var/lib/muster/manifest";
+/// PID 1 could not put the disk first in the boot order.
+pub(crate) const BOOT_ENTRY_FAILED: &str = "/run/muster/boot-entry-failed";
 pub const ROSTER: &str = "/var/lib/muster/roster";
 pub const SEEN: &str = "/var/lib/muster/seen";
 pub const SETTINGS_TRIALS: &str = "/var/lib/muster/settings-trials";

@@ -1,7 +1,7 @@
 //! Hardware classes: what a machine is, and whether that matches its declaration.
 
 use crate::ids::{Arch, words};
-use crate::inventory::{Inventory, PciDevice};
+use crate::inventory::Inventory;
 use alloc::string::String;
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +29,9 @@ pub struct DmiRule {
 /// PCI device ID of the GB10's integrated GPU (from the Gentoo wiki's page on the DGX Spark).
 const GB10_GPU: u16 = 0x2e12;
 
+/// PCI device IDs rise with each generation. From this one on (Turing), every current NVIDIA driver supports a GPU.
+pub const FIRST_SUPPORTED_GPU: u16 = 0x1e00;
+
 /// Vendor and product prefix of small x86 machines. They only decide the class; they admit no machine.
 const MINI_PCS: &[(&str, &str)] = &[
     ("LENOVO", "11"), // ThinkCentre M-series "Tiny" machine types start with 11
@@ -47,6 +50,28 @@ const MINI_PCS: &[(&str, &str)] = &[
     ("Dell Inc.", "OptiPlex"),
     ("Dell Inc.", "Dell Pro Micro"),
 ];
+
+/// Further ones, for proposals only. Nodes of these models may be declared as `generic`, which a `mini-pc` does not satisfy.
+const PROPOSED_MINI_PCS: &[(&str, &str)] = &[
+    ("LENOVO", "10"),
+    ("Intel Corporation", "NUC"),
+    ("BESSTAR TECH LIMITED", ""),
+    ("GEEKOM", ""),
+    ("HARDKERNEL", "ODROID-H"),
+    ("Dell Inc.", "Wyse"),
+];
+
+/// The class for the entry of a new machine. `model` is its vendor and product.
+pub fn propose_class(detected: Class, model: &str) -> Class {
+    let is_named = |(vendor, product): &(&str, &str)| {
+        model.strip_prefix(vendor).is_some_and(|rest| rest.trim_start().starts_with(product))
+    };
+    if detected == Class::Generic && PROPOSED_MINI_PCS.iter().any(is_named) {
+        Class::MiniPc
+    } else {
+        detected
+    }
+}
 
 /// Machines with a GB10, by vendor and product prefix, in case the GPU is not on the PCI bus.
 const GB10_BOXES: &[(&str, &str)] = &[
@@ -76,10 +101,11 @@ pub fn classify(inventory: &Inventory, own: &[DmiRule]) -> Class {
             if gpu || board || GB10_BOXES.iter().any(named) { Class::DgxSpark } else { Class::Generic }
         }
         Arch::X86_64 => {
-            let gpu = inventory.pci.iter().any(PciDevice::is_nvidia_gpu);
-            if gpu {
+            let gpu = inventory.pci.iter().filter(|it| it.is_nvidia_gpu()).map(|it| it.device).max();
+            // A machine with an older card may be declared as an `rtx-host`, which only `generic` satisfies.
+            if gpu >= Some(FIRST_SUPPORTED_GPU) {
                 Class::RtxHost
-            } else if MINI_PCS.iter().any(named) {
+            } else if gpu.is_none() && MINI_PCS.iter().any(named) {
                 Class::MiniPc
             } else {
                 Class::Generic

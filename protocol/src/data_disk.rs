@@ -1,6 +1,6 @@
 //! Data disks: how `cluster.toml` names a disk, and where a node may mount it.
 
-use crate::inventory::{Disk, DiskId};
+use crate::inventory::{Bus, Disk, DiskId};
 use crate::settings::is_below;
 use alloc::{format, string::String, vec::Vec};
 use core::fmt;
@@ -43,7 +43,19 @@ impl DiskName {
             disks.iter().filter(has).collect()
         };
         let exact = with(&|number| number == self.number());
-        if exact.is_empty() { with(&|number| self.resembles(number)) } else { exact }
+        let mut found = if exact.is_empty() { with(&|number| self.resembles(number)) } else { exact };
+        // Of SSDs that share a WWN, Linux hides it on all but the first that answers.
+        if let (Self::Wwn(_), &[first]) = (self, &*found)
+            && first.bus == Bus::Nvme
+            && first.model.is_some()
+        {
+            found.extend(
+                disks
+                    .iter()
+                    .filter(|it| it.id.wwn.is_none() && (it.bus, &it.model) == (first.bus, &first.model)),
+            );
+        }
+        found
     }
 
     /// Whether the operator may have meant this disk, also with the wrong kind of number. Such a disk is not erased.

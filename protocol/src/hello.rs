@@ -22,7 +22,7 @@ pub struct Hello {
     pub seen: HighestSeen,
     /// Milliseconds since this machine's kernel started; gives the stages of this boot their time.
     pub uptime_ms: u64,
-    /// The MAC address from which the machine booted, or which it uses now.
+    /// The MAC address from which the machine booted, or which it uses now. A new machine names its fastest port on this LAN.
     pub mac: crate::ids::Mac,
     /// It keeps its own system, which was adopted: it asks to join, and never to be installed.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -30,6 +30,9 @@ pub struct Hello {
     /// Its key is new, and goes to the firmware only when the answer shows that the machine is declared.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
     pub key_is_unsaved: bool,
+    /// PCI IDs such as `10ec:8127`. `None` from releases up to 0.4.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nics_without_driver: Option<Vec<String>>,
     /// `None` from releases up to 0.2.0, so ask [`Self::supports`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub capabilities: Option<Capabilities>,

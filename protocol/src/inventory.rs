@@ -123,6 +123,13 @@ impl DiskId {
         self.wwn.is_some() || self.serial.is_some()
     }
 
+    /// Whether both are the same disk by their numbers. Of SSDs that share a WWN, Linux leaves it to the first that
+    /// answers, so a WWN may come and go while the serial number stays.
+    pub fn has_numbers_of(&self, other: &Self) -> bool {
+        let lacks_wwn = self.wwn.is_none() || other.wwn.is_none();
+        self.serial == other.serial && (self.wwn == other.wwn || lacks_wwn && self.serial.is_some())
+    }
+
     /// Whether another disk of this size at the same port would have the same ID. That includes QEMU's SATA and IDE
     /// disks, whose default serial numbers count the ports: `QM00001` and so on.
     pub fn is_positional(&self) -> bool {
@@ -185,6 +192,15 @@ pub struct PciDevice {
 }
 
 impl PciDevice {
+    pub fn is_ethernet(&self) -> bool {
+        self.class >> 8 == 0x0200
+    }
+
+    /// Such as `10ec:8127`.
+    pub fn id(&self) -> String {
+        alloc::format!("{:04x}:{:04x}", self.vendor, self.device)
+    }
+
     /// A graphics device by NVIDIA. The same card often has a second device for sound.
     pub fn is_nvidia_gpu(&self) -> bool {
         self.vendor == 0x10de && self.class >> 16 == 0x03

@@ -1,6 +1,7 @@
 //! NVIDIA's driver and container runtime, as far as files tell.
 
 use super::text;
+use muster_protocol::class::FIRST_SUPPORTED_GPU;
 use muster_protocol::gpu::{Gpu, GpuSeen};
 use muster_protocol::inventory::PciDevice;
 use std::path::{Path, PathBuf};
@@ -22,8 +23,6 @@ const LIBRARIES: &[&str] = &["usr/lib/x86_64-linux-gnu", "usr/lib/aarch64-linux-
 const LOADED: &str = "sys/module/nvidia";
 /// k3s writes it at each start, with the runtimes that it found.
 const CONTAINERD: &str = "var/lib/rancher/k3s/agent/etc/containerd/config.toml";
-/// PCI device IDs rise with each generation. From this one on (Turing), every current driver supports a GPU.
-const FIRST_SUPPORTED: u16 = 0x1e00;
 
 /// `None` if none of these devices is an NVIDIA GPU. The memory of the GPUs is in no file.
 ///
@@ -50,7 +49,8 @@ pub fn read(root: &Path, devices: &[PciDevice], known: &[Gpu]) -> Option<GpuSeen
         let id = format!("NVIDIA GPU {:04x}:{:04x}", device.vendor, device.device);
         let known = known.iter().find(|gpu| gpu.slot == device.slot && gpu.model != id);
         let is_unused = is_loaded && !is_used(device);
-        let is_old = device.device < FIRST_SUPPORTED && oldest_used.is_none_or(|used| device.device < used);
+        let is_old =
+            device.device < FIRST_SUPPORTED_GPU && oldest_used.is_none_or(|used| device.device < used);
         let is_ignored = is_unused
             && ((is_old && known.is_none())
                 || bound_driver(root, device).is_some_and(|name| name != "nvidia"));

@@ -10,8 +10,6 @@ use std::path::Path;
 const MAX_NICS: usize = 128;
 /// ARPHRD_ETHER (include/uapi/linux/if_arp.h).
 const ETHERNET: u64 = 1;
-/// The PCI class and subclass of Ethernet controllers.
-const ETHERNET_CLASS: u32 = 0x0200;
 
 pub fn read(root: &Path) -> Vec<Nic> {
     let mut nics: Vec<Nic> = text::entries(&root.join("sys/class/net"), 4 * MAX_NICS)
@@ -49,9 +47,8 @@ pub(crate) fn lowest(root: &Path, name: &str) -> BTreeSet<String> {
 pub(crate) fn without_driver(root: &Path) -> Vec<String> {
     let has_driver =
         |slot: &str| text::link_name(root.join("sys/bus/pci/devices").join(slot).join("driver")).is_some();
-    let found =
-        pci::read(root).into_iter().filter(|one| one.class >> 8 == ETHERNET_CLASS && !has_driver(&one.slot));
-    let mut ids: Vec<String> = found.map(|one| format!("{:04x}:{:04x}", one.vendor, one.device)).collect();
+    let found = pci::read(root).into_iter().filter(|one| one.is_ethernet() && !has_driver(&one.slot));
+    let mut ids: Vec<String> = found.map(|one| one.id()).collect();
     ids.dedup();
     ids
 }

@@ -6,7 +6,7 @@
 use super::decide::{self, Next};
 use super::machine::Machine;
 use super::network::Net;
-use super::ports::{Port, port_to};
+use super::ports::{LINK_MS, Port, find_fastest, port_to};
 use super::stranger::{self, Standing};
 use super::{inventory, own_disk, phases};
 use crate::clock::uptime_ms;
@@ -208,6 +208,7 @@ fn why_no_provisioner(ports: &[Port]) -> (String, bool) {
 
 /// The cable may be in a NIC without a driver, also if another NIC has one.
 fn with_missing_drivers(reason: String, root: &Path) -> String {
+    let reason = super::thunderbolt::describe_blocked(root).map_or(String::new(), |it| it + "; ") + &reason;
     match nics::without_driver(root).join(", ") {
         ids if ids.is_empty() => reason,
         ids => format!(
@@ -227,10 +228,21 @@ async fn ask_until_decided(
     machine.provisioner = Some(found.api);
     machine.http_port = found.http.port();
     let mut logged: Option<String> = None;
+    // The fastest port often gets its lease last.
+    let awaits_lease = |ports: &[Port]| ports.iter().any(|port| port.carrier && port.address.is_none());
+    while machine.is_stranger() && awaits_lease(&net.ports.borrow()) && uptime_ms() < net.started_ms + LINK_MS
+    {
+        sleep(Duration::from_millis(100)).await;
+    }
     loop {
         let ports = net.ports.borrow().clone();
         let mac = port_to(&ports, Some(found.api.ip())).context("no Ethernet port")?.mac;
-        let hello = machine.hello(mac)?;
+        let mut hello = machine.hello(mac)?;
+        // That port comes first in the entry of a new machine. No port had a link when the hardware was detected.
+        if machine.is_stranger() && ports.len() > 1 {
+            hello.inventory.nics = nics::read(Path::new("/"));
+            hello.mac = find_fastest(&ports, &hello.inventory.nics, found.api.ip()).unwrap_or(mac);
+        }
         let answer = provisioner.hello(&hello).await?;
         *answered = Instant::now();
         machine.standing = Standing::of(&answer);

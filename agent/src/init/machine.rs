@@ -14,11 +14,12 @@ use super::stranger::{Standing, StuckTimer};
 use super::timeline::{Timeline, timed};
 use crate::clock::uptime_ms;
 use crate::console::{ConsoleStatus, block};
+use crate::detect::nics;
 use crate::detect::status::blank_status;
 use crate::efi::bootentry::{self, Outcome};
 use crate::efi::efivars::{self, Efivars};
 use crate::log::Log;
-use crate::state::{Numbers, Root};
+use crate::state::{BOOT_ENTRY_FAILED, Numbers, Root};
 use crate::talk::Provisioner;
 use anyhow::Context;
 use muster_protocol::beacon::DEFAULT_HTTP_PORT;
@@ -195,7 +196,10 @@ impl Machine {
         match timed("bootentry", repair) {
             Ok(Outcome::Written) => tracing::info!("the disk is first in the boot order again"),
             Ok(Outcome::AlreadyThere) => {}
-            Err(error) => tracing::warn!("cannot repair the boot entry: {error:#}"),
+            Err(error) => {
+                tracing::warn!("cannot repair the boot entry: {error:#}");
+                let _only_a_warning = Root::new("/").write(BOOT_ENTRY_FAILED, b"", 0o644);
+            }
         }
     }
 
@@ -222,6 +226,7 @@ impl Machine {
             seen: self.numbers.seen(),
             uptime_ms: uptime_ms(),
             mac,
+            nics_without_driver: Some(nics::without_driver(Path::new("/"))),
             adopted: false,
             key_is_unsaved: self.key()?.storage == KeyStorage::Unsaved,
             capabilities: Some(Capabilities::current()),

@@ -47,8 +47,30 @@ pub(super) fn port_to(ports: &[Port], to: Option<IpAddr>) -> Option<&Port> {
     ranked.find_map(|port| port).or_else(|| ports.iter().find(|port| port.carrier)).or_else(|| ports.first())
 }
 
+/// The fastest port with a lease in the subnet of `to`. Of equally fast ones, the first.
+pub(super) fn find_fastest(ports: &[Port], nics: &[Nic], to: IpAddr) -> Option<Mac> {
+    let IpAddr::V4(to) = to else { return None };
+    let near = ports.iter().filter(|port| port.address.as_ref().is_some_and(|it| it.cidr.contains(to)));
+    near.map(|port| port.mac)
+        .rev()
+        .max_by_key(|mac| nics.iter().find(|nic| nic.mac == *mac).and_then(|nic| nic.speed_mbps))
+}
+
+/// The ports from which a DHCP node takes its address. An undeclared one that `is_late` has only gained its driver with an
+/// update, so it counts only if no declared port exists.
+pub(super) fn without_newcomers(
+    mut ports: Vec<Port>,
+    macs: &[Mac],
+    is_late: impl Fn(&Port) -> bool,
+) -> Vec<Port> {
+    if ports.iter().any(|port| macs.contains(&port.mac)) {
+        ports.retain(|port| macs.contains(&port.mac) || !is_late(port));
+    }
+    ports
+}
+
 /// How long the first declared port may take to get a link after it is switched on. 10GBASE-T needs several seconds.
-const LINK_MS: u64 = 8000;
+pub(super) const LINK_MS: u64 = 8000;
 
 /// Whether the port for the declared address is certain, `up_ms` after the ports were switched on. A later move
 /// restarts k3s, so a faster second port must not win by a second.
@@ -186,6 +208,24 @@ mod tests {
             carrier: true,
             address,
             clash: None,
+        }
+    }
+
+    #[test]
+    fn a_new_machine_offers_its_fastest_port_on_the_provisioners_lan() {
+        let nics = [(1, 1000), (2, 10_000)].map(|(n, speed)| Nic { speed_mbps: Some(speed), ..nic(n, true) });
+        for (lease, expected) in [(Some("10.77.0.101/24"), 1), (Some("10.9.0.2/24"), 0), (None, 0)] {
+            let ports = [port(1, Some("10.77.0.100/24")), port(2, lease)];
+            assert_eq!(find_fastest(&ports, &nics, [10, 77, 0, 1].into()), Some(nics[expected].mac));
+        }
+    }
+
+    #[test]
+    fn a_port_that_has_gained_a_driver_does_not_win_by_an_earlier_lease() {
+        let ports = [port(1, None), port(2, Some("10.77.0.100/24"))];
+        let macs = [ports[0].mac, ports[1].mac];
+        for (declared, is_late, count) in [(1, true, 1), (1, false, 2), (2, true, 2), (0, true, 2)] {
+            assert_eq!(without_newcomers(ports.to_vec(), &macs[..declared], |_| is_late), ports[..count]);
         }
     }
 

@@ -131,6 +131,7 @@ codes! {
     StartOverdue = "start-overdue", Warning;
     KernelArgsLost = "kernel-args-lost", Warning;
     AgentTooOld = "agent-too-old", Warning;
+    BootEntryFailed = "boot-entry-failed", Warning;
     OsOutdated = "os-outdated", Warning;
     SettingsPending = "settings-pending", Progress;
     RebootRequired = "reboot-required", Info;

@@ -74,6 +74,7 @@ pub(crate) fn hello() -> Hello {
         mac: Mac([2, 0, 0, 0, 0, 1]),
         adopted: false,
         key_is_unsaved: false,
+        nics_without_driver: None,
         capabilities: None,
     }
 }

@@ -46,6 +46,7 @@ pub(crate) fn blank_machine(seed: u8, mac: Mac) -> Hello {
         mac,
         adopted: false,
         key_is_unsaved: false,
+        nics_without_driver: None,
         capabilities: None,
     }
 }

@@ -2,7 +2,7 @@
 
 use muster_protocol::class::Class;
 use muster_protocol::ids::{Arch, Mac};
-use muster_protocol::inventory::Disk;
+use muster_protocol::inventory::{Disk, Nic};
 use muster_protocol::keys::Fingerprint;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ pub struct DiscoveredMachine {
     /// Its screen shows this, too.
     pub key: Fingerprint,
     pub address: IpAddr,
-    /// The first one is that of the port in use.
+    /// The first one is that of its fastest port on this LAN.
     pub macs: Vec<Mac>,
     pub arch: Arch,
     pub class: Class,
@@ -25,7 +25,26 @@ pub struct DiscoveredMachine {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub supports_kvm: Option<bool>,
     pub disks: Vec<Disk>,
+    #[serde(default)]
+    pub ports: NetworkPorts,
     pub first_unix_ms: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NetworkPorts {
+    pub nics: Vec<Nic>,
+    /// PCI IDs. With an older boot image, only some of them may lack a driver.
+    pub without_driver: Vec<String>,
+}
+
+impl NetworkPorts {
+    pub fn describe_missing_drivers(&self) -> Option<String> {
+        let ids = self.without_driver.join(" or ");
+        (!ids.is_empty()).then(|| {
+            format!("a NIC without a driver ({ids}); kernel = \"backports\" in [image] may have one")
+        })
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +57,9 @@ pub struct DiscoveryPart {
     /// The MAC addresses of the first machines that have downloaded the boot image, and whose agent is overdue.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_started: Vec<String>,
+    /// The first MAC addresses that have had their boot, and ask for another one.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub asking_again: Vec<String>,
 }
 
 impl DiscoveryPart {

@@ -8,7 +8,7 @@
 use super::error::MachineError;
 use super::window::Window;
 use crate::api::admission::WindowRow;
-use crate::api::discovery::{DiscoveredMachine, DiscoveryPart};
+use crate::api::discovery::{DiscoveredMachine, DiscoveryPart, NetworkPorts};
 use crate::config::checked::Config;
 use crate::context::{Now, OperatorId, Requester};
 use crate::store::rows::{VISITS, Visit};
@@ -16,7 +16,7 @@ use crate::store::{Read, Store, StoreError, Tx, events};
 use muster_protocol::class::classify;
 use muster_protocol::hello::{Hello, Wait, wait};
 use muster_protocol::ids::Mac;
-use muster_protocol::inventory::{Contents, Disk, DiskId};
+use muster_protocol::inventory::{Contents, Disk, DiskId, Nic, PciDevice};
 use muster_protocol::keys::Fingerprint;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -321,9 +321,25 @@ impl Discovery {
         machines
     }
 
-    pub fn part(&self, config: &Config, view: &impl Read, now: Now) -> Result<DiscoveryPart, StoreError> {
+    /// `refused` are the undeclared MAC addresses whose last request to boot got no answer.
+    pub fn part(
+        &self,
+        config: &Config,
+        view: &impl Read,
+        now: Now,
+        refused: &BTreeSet<Mac>,
+    ) -> Result<DiscoveryPart, StoreError> {
         let until_unix_ms = self.window.current(view, now)?.map(|window| window.until_unix_ms);
+        let is_spent = |it: &&Visit| {
+            until_unix_ms.is_some()
+                && !it.is_dismissed
+                && !it.may_boot_again
+                && it.key.is_none_or(|key| self.find(key).is_none())
+        };
+        let again =
+            self.visits.iter().filter(is_spent).flat_map(|it| &it.macs).filter(|mac| refused.contains(mac));
         Ok(DiscoveryPart {
+            asking_again: again.take(SHOWN_NOT_STARTED).map(ToString::to_string).collect(),
             until_unix_ms,
             waiting: self.waiting(config).len(),
             not_started: self.not_started(config, now),
@@ -342,6 +358,14 @@ pub fn dismissal() -> Wait {
 fn macs(hello: &Hello) -> Vec<Mac> {
     let others = hello.inventory.nics.iter().map(|nic| nic.mac).filter(|mac| *mac != hello.mac);
     [hello.mac].into_iter().chain(others).take(PARTS).collect()
+}
+
+/// An older agent does not say it, but shows more controllers than ports.
+fn list_nics_without_driver(hello: &Hello) -> Vec<String> {
+    hello.nics_without_driver.clone().unwrap_or_else(|| {
+        let all = Vec::from_iter(hello.inventory.pci.iter().filter(|it| it.is_ethernet()).map(PciDevice::id));
+        if all.len() > hello.inventory.nics.len() { all } else { Vec::new() }
+    })
 }
 
 /// Keeps a limited part of what the machine says.
@@ -366,6 +390,7 @@ pub fn describe(config: &Config, requester: &Requester, hello: &Hello) -> Discov
         changed_partitions: disk.changed_partitions.iter().take(PARTS).map(cut).collect(),
         ..*disk
     };
+    let nic = |nic: &Nic| Nic { name: cut(&nic.name), driver: nic.driver.as_ref().map(cut), ..*nic };
     let model: Vec<String> = inventory.dmi.vendor.iter().chain(&inventory.dmi.product).map(cut).collect();
     DiscoveredMachine {
         key: requester.fingerprint(),
@@ -378,6 +403,10 @@ pub fn describe(config: &Config, requester: &Requester, hello: &Hello) -> Discov
         memory_bytes: inventory.memory_bytes,
         supports_kvm: inventory.supports_kvm(),
         disks: inventory.disks.iter().take(PARTS).map(disk).collect(),
+        ports: NetworkPorts {
+            nics: inventory.nics.iter().take(PARTS).map(nic).collect(),
+            without_driver: list_nics_without_driver(hello).iter().take(PARTS).map(cut).collect(),
+        },
         first_unix_ms: 0,
     }
 }

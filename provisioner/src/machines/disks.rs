@@ -26,7 +26,7 @@ pub enum NoDisk {
     )]
     Unnumbered { number: String, disk: String },
     #[error(
-        "{} disks have the serial or WWN `{number}`: {} (hint: disk = \"wwn:…\", with a WWN that is unique)",
+        "{} disks have the serial or WWN `{number}`: {} (hint: disk = \"serial:…\" or disk = \"wwn:…\", with a number that is unique)",
         .disks.len(), .disks.join("; ")
     )]
     SameNumber { number: String, disks: Vec<String> },
@@ -84,6 +84,13 @@ pub fn choose<'a>(rule: &DiskRule, data: &[DataDisk], disks: &'a [Disk]) -> Resu
     }
 }
 
+/// The value of `disk` that means this one. A serial number goes first, because some SSDs share their WWN.
+pub fn name_by_number(disk: &Disk, data: &[DataDisk], all: &[Disk]) -> Option<Result<String, NoDisk>> {
+    let by_serial = disk.id.serial.iter().map(|it| (DiskRule::Serial(it.clone()), format!("serial:{it}")));
+    let by_wwn = disk.id.wwn.iter().map(|it| (DiskRule::Wwn(it.clone()), format!("wwn:{it}")));
+    by_serial.chain(by_wwn).map(|(rule, text)| choose(&rule, data, all).map(|_| text)).reduce(Result::or)
+}
+
 /// The disk that a plan id names: its identity and what was found on it are both in the id.
 pub fn by_plan<'a>(plan: PlanId, data: &[DataDisk], disks: &'a [Disk]) -> Result<&'a Disk, NoDisk> {
     let one = disks.iter().find(|disk| plan_of(disk) == Some(plan)).ok_or(NoDisk::NoSuchPlan { plan })?;
@@ -113,8 +120,7 @@ pub fn locate_install<'a>(
     ordered: &'a DiskId,
     disks: &'a [Disk],
 ) -> Result<&'a DiskId, NoDisk> {
-    let may_be_it =
-        |id: &DiskId| ordered.is_positional() || (id.wwn == ordered.wwn && id.serial == ordered.serial);
+    let may_be_it = |id: &DiskId| ordered.is_positional() || id.has_numbers_of(ordered);
     let marked: Vec<&Disk> =
         disks.iter().filter(|disk| disk.marker_order == Some(order) && may_be_it(&disk.id)).collect();
     match *marked {

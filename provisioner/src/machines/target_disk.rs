@@ -82,12 +82,8 @@ impl MachineDisks<'_> {
     /// The new value of `disk`. `None` if the present rule means this disk, or if no rule can name it.
     pub fn rule_for(&self, plan: PlanId) -> Option<String> {
         let disk = disks::by_plan(plan, self.data_disks, self.all).ok()?;
-        let means_it = |rule: &DiskRule| disks::choose(rule, self.data_disks, self.all) == Ok(disk);
-        let by_serial =
-            disk.id.serial.iter().map(|it| (DiskRule::Serial(it.clone()), format!("serial:{it}")));
-        let by_wwn = disk.id.wwn.iter().map(|it| (DiskRule::Wwn(it.clone()), format!("wwn:{it}")));
-        let (_, text) = by_serial.chain(by_wwn).find(|(rule, _)| means_it(rule))?;
-        (!means_it(self.rule)).then_some(text)
+        let text = disks::name_by_number(disk, self.data_disks, self.all)?.ok()?;
+        (disks::choose(self.rule, self.data_disks, self.all) != Ok(disk)).then_some(text)
     }
 
     /// On the same machine, the only disk that is left may be the second one, which the rule was written to protect.

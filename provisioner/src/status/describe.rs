@@ -114,6 +114,7 @@ impl Sources<'_> {
         let copies = snapshots::copies(config, record, self.observed, now.mono_ms);
         let failed = failed_updates::current(&view, record, |node| self.observed.reports_trial(node, now))?;
         let behind = recipes::warnings(&view, config)?;
+        let refused = self.observed.undeclared(config).into_iter().filter(|(_, it)| !it.is_answered);
         let mut status = ClusterStatus {
             api_version: API_VERSION.into(),
             source: StatusSource::Provisioner,
@@ -146,7 +147,7 @@ impl Sources<'_> {
                     .flat_map(|window| window.taken.iter().map(ToString::to_string))
                     .collect(),
             },
-            discovery: self.discovery.part(config, &view, now)?,
+            discovery: self.discovery.part(config, &view, now, &refused.map(|(mac, _)| mac).collect())?,
             etcd: self.etcd_part(now),
             stand_ins: stand_ins(&machines),
             unknown_machines: self.observed.unknown(config, now),

@@ -41,6 +41,7 @@ pub(crate) fn hello(inventory: &Inventory, seen: HighestSeen, mac: Option<Mac>) 
         mac: mac.unwrap_or(Mac([0; 6])),
         adopted: true,
         key_is_unsaved: false,
+        nics_without_driver: None,
         capabilities: Some(Capabilities::current()),
     }
 }

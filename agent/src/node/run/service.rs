@@ -14,7 +14,7 @@ use crate::node::run::backup::BackupCopy;
 use crate::node::run::commands::CommandRunner;
 use crate::node::run::disk_watch::SystemDiskWatch;
 use crate::node::run::file_installer::FileInstaller;
-use crate::node::run::kernel_args::check_kernel_args;
+use crate::node::run::kernel_args::{check_boot_entry, check_kernel_args};
 use crate::node::run::nic_watch::NicWatch;
 use crate::node::run::node_state::NodeState;
 use crate::node::run::observe::Observer;
@@ -66,7 +66,7 @@ struct Service {
     clocks: Samples,
     settings: AppliedSettings,
     settings_watch: SettingsWatch,
-    lost_kernel_args: Option<Condition>,
+    boot_warnings: Vec<Condition>,
     keepalived: Keepalived,
     installer: FileInstaller,
     granted_snapshot: GrantedSnapshot,
@@ -175,7 +175,10 @@ impl Service {
             clocks: Samples::default(),
             settings: AppliedSettings::default(),
             settings_watch: SettingsWatch::start(&node),
-            lost_kernel_args: check_kernel_args(root, &machine.boot),
+            boot_warnings: check_kernel_args(root, &machine.boot)
+                .into_iter()
+                .chain(check_boot_entry(root))
+                .collect(),
             keepalived: Keepalived::find(root),
             installer: FileInstaller::default(),
             granted_snapshot: GrantedSnapshot::default(),
@@ -278,7 +281,7 @@ impl Service {
             .watch(&mut self.node, &self.observer.prober, self.uplink.is_answering(), &mut status)
             .await;
         let mut warnings = status.derive_warnings();
-        warnings.extend(self.lost_kernel_args.clone());
+        warnings.extend(self.boot_warnings.clone());
         warnings.extend(self.settings_watch.runner.describe_next_boot(&self.node));
         warnings.extend(self.port_watch.describe_wait(&self.node));
         warnings.extend(self.nic_watch.describe_resets(&self.node.local.manifest.get().node));

@@ -4,6 +4,7 @@
 pub(crate) mod review;
 /// Formats the table.
 pub(crate) mod text;
+mod warnings;
 
 use super::declare::plan_only;
 use super::discovery_window::is_same_machine;
@@ -110,8 +111,8 @@ pub(crate) fn add_own_machines(
         {
             // A machine that has restarted since it got its row has a new key.
             match table.rows.iter_mut().find(|row| is_same_machine(&row.hardware.macs, found)) {
-                Some(row) => row.update_hardware(found.into()),
-                None => table.add_row(found.into()),
+                Some(row) => row.update(found),
+                None => table.add_discovered(found),
             }
         } else {
             dismiss_machine(client, &found.key)?;

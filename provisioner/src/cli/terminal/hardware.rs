@@ -40,15 +40,25 @@ fn disk_row(disk: &DiskPart) -> Vec<String> {
     ]
 }
 
+pub(crate) fn format_speed(mbps: u32) -> String {
+    if mbps < 1000 { format!("{mbps} Mbit/s") } else { format!("{} Gbit/s", f64::from(mbps) / 1000.0) }
+}
+
 /// Some lines about one machine, safe for a terminal.
 pub(crate) fn describe_discovered(machine: &DiscoveredMachine) -> String {
     let DiscoveredMachine { key, address, macs, arch, class, model, memory_bytes, .. } = machine;
     let model = if model.is_empty() { "unknown model" } else { model };
-    let macs: Vec<String> = macs.iter().map(ToString::to_string).collect();
+    let describe_port =
+        |mac| match machine.ports.nics.iter().find(|nic| &nic.mac == mac).and_then(|nic| nic.speed_mbps) {
+            Some(speed) => format!("{mac} ({})", format_speed(speed)),
+            None => format!("{mac}"),
+        };
+    let macs: Vec<String> = macs.iter().map(describe_port).collect();
     let mut lines = vec![
         format!("{key}  {model} ({class}, {arch}), {} of memory", print::bytes(*memory_bytes)),
         format!("  network: {address}, {}", macs.join(", ")),
     ];
+    lines.extend(machine.ports.describe_missing_drivers().map(|it| format!("  {it}")));
     for disk in &machine.disks {
         let on_it = match &disk.contents {
             _ if !disk.is_fixed() => "removable, never installed on".into(),

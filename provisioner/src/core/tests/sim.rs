@@ -323,6 +323,7 @@ impl Sim {
             mac: self.inventory.nics[0].mac,
             adopted: self.adopted,
             key_is_unsaved: false,
+            nics_without_driver: None,
             capabilities: self.capabilities.clone(),
         }
     }

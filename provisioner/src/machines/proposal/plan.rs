@@ -5,6 +5,7 @@ use super::table::{
     Failover, Hardware, MachineTable, NvidiaDriver, Purpose, Row, Source, SystemDisk, VirtualIp, has_key,
 };
 use super::why_taken;
+use crate::api::discovery::NetworkPorts;
 use crate::api::recipe::GpuImage;
 use crate::config::checked::{Install, Os, Topology};
 use crate::config::default_os;
@@ -38,6 +39,7 @@ pub struct TablePlan {
 #[derive(Debug)]
 pub struct PlannedRow {
     pub hardware: Hardware,
+    pub ports: NetworkPorts,
     pub name: NodeName,
     pub purpose: Purpose,
     pub address: Option<Cidr>,
@@ -70,6 +72,7 @@ impl MachineTable {
         let mut free = self.free_addresses.iter().copied().filter(|cidr| !self.has_address(cidr.address));
         let plan_row = |(row, purpose): (&Row, Purpose)| PlannedRow {
             hardware: row.hardware.clone(),
+            ports: row.ports.clone(),
             name: row.name.clone(),
             address: match purpose {
                 Purpose::Server => row.address.or_else(|| free.next()),

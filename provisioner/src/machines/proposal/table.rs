@@ -1,10 +1,10 @@
 //! The machines that `muster up` is about to add, with the operator's choices. [`super::plan`] fills in the rest.
 
-use crate::api::discovery::DiscoveredMachine;
+use crate::api::discovery::{DiscoveredMachine, NetworkPorts};
 use crate::api::recipe::GpuImage;
 use crate::config::checked::{Config, DiskRule};
 use crate::machines::disks::{self, NoDisk};
-use muster_protocol::class::Class;
+use muster_protocol::class::{Class, propose_class};
 use muster_protocol::ids::{Cidr, Mac, NodeName};
 use muster_protocol::inventory::{Bus, Disk};
 use muster_protocol::keys::Fingerprint;
@@ -68,6 +68,7 @@ pub enum Failover {
 #[derive(Debug, Clone)]
 pub struct Row {
     pub hardware: Hardware,
+    pub ports: NetworkPorts,
     pub name: NodeName,
     pub purpose: Option<Purpose>,
     pub address: Option<Cidr>,
@@ -77,10 +78,22 @@ pub struct Row {
 }
 
 impl Row {
+    pub fn update(&mut self, found: &DiscoveredMachine) {
+        self.update_hardware(found.into());
+        self.ports = found.ports.clone();
+    }
+
     /// Keeps the choices for a machine that has restarted. The chosen disk may have another name now.
     pub fn update_hardware(&mut self, hardware: Hardware) {
         let chosen = self.hardware.disks.iter().find(|disk| Some(&disk.name) == self.disk.as_ref());
-        let same = chosen.and_then(|chosen| hardware.disks.iter().find(|disk| disk.id == chosen.id));
+        let same = chosen.and_then(|chosen| {
+            hardware.disks.iter().find(|disk| {
+                disk.id == chosen.id
+                    || disk.id.has_number()
+                        && disk.id.has_numbers_of(&chosen.id)
+                        && disk.id.size_bytes == chosen.id.size_bytes
+            })
+        });
         self.disk = same.map(|disk| disk.name.clone());
         self.hardware = hardware;
     }
@@ -128,7 +141,7 @@ impl From<&DiscoveredMachine> for Hardware {
     fn from(found: &DiscoveredMachine) -> Self {
         Self {
             source: Source::Netboot(found.key),
-            class: found.class,
+            class: propose_class(found.class, &found.model),
             model: found.model.clone(),
             macs: found.macs.clone(),
             disks: found.disks.clone(),
@@ -178,7 +191,20 @@ impl MachineTable {
             .filter_map(|number| format!("{stem}-{number}").parse().ok())
             .find(|name| !self.has_name(name))
             .expect("there are more numbers than machines");
-        self.rows.push(Row { hardware, name, purpose: None, address: None, disk: None, kata: None });
+        self.rows.push(Row {
+            hardware,
+            ports: NetworkPorts::default(),
+            name,
+            purpose: None,
+            address: None,
+            disk: None,
+            kata: None,
+        });
+    }
+
+    pub fn add_discovered(&mut self, found: &DiscoveredMachine) {
+        self.add_row(found.into());
+        self.rows.last_mut().into_iter().for_each(|row| row.ports = found.ports.clone());
     }
 
     pub fn has_name(&self, name: &NodeName) -> bool {
@@ -191,7 +217,7 @@ impl MachineTable {
             || self.rows.iter().filter_map(|row| row.address).any(|chosen| chosen.address == address)
     }
 
-    /// The chosen disk. Without a choice, an empty one goes first, then a former system disk, then NVMe, then the smallest.
+    /// The chosen disk. Without a choice, an empty one goes first, then a former system disk, then NVMe or another SSD, then the smallest.
     pub fn system_disk(&self, row: &Row) -> Result<SystemDisk, NoDisk> {
         let all = &row.hardware.disks;
         if let Some(chosen) = all.iter().find(|disk| Some(&disk.name) == row.disk.as_ref()) {
@@ -208,6 +234,8 @@ impl MachineTable {
                     !it.is_empty(),
                     it.disk.marker_order.is_none(),
                     it.disk.bus != Bus::Nvme,
+                    // Without an empty disk, the choice decides what is erased.
+                    it.is_empty() && describe_slow_disk(&it.disk).is_some(),
                     it.disk.id.size_bytes,
                 )
             })
@@ -219,19 +247,18 @@ impl MachineTable {
         let data = self.config.data_disks();
         let plan = disks::plan_of(disk).ok_or_else(|| NoDisk::NotLookedAt { disk: disk.to_string() })?;
         disks::by_plan(plan, &data, all)?;
-        let rule = match (&disk.id.wwn, &disk.id.serial) {
-            _ if disks::choose(&DiskRule::Only, &data, all).is_ok() => None,
-            (Some(wwn), _) => {
-                disks::choose(&DiskRule::Wwn(wwn.clone()), &data, all)?;
-                Some(format!("wwn:{wwn}"))
-            }
-            (None, Some(serial)) => {
-                disks::choose(&DiskRule::Serial(serial.clone()), &data, all)?;
-                Some(format!("serial:{serial}"))
-            }
-            (None, None) => None,
-        };
+        let needs_rule = disks::choose(&DiskRule::Only, &data, all).is_err();
+        let rule = disks::name_by_number(disk, &data, all).filter(|_| needs_rule).transpose()?;
         Ok(SystemDisk { disk: disk.clone(), rule })
+    }
+}
+
+/// What kind of disk this is, if its writes may be too slow for etcd. Virtio disks all claim to rotate.
+pub fn describe_slow_disk(disk: &Disk) -> Option<&'static str> {
+    match disk.bus {
+        Bus::Mmc => Some("eMMC"),
+        Bus::Sata | Bus::Usb | Bus::Other => disk.rotational.then_some("a hard disk"),
+        Bus::Nvme | Bus::Virtio => None,
     }
 }
 

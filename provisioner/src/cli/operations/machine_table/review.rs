@@ -203,7 +203,7 @@ fn recall_absent_rows(client: &mut Client, table: &mut MachineTable) -> Result<b
     let returned = recall_machines(client, &absent)?;
     table.rows.retain_mut(|row| match returned.iter().find(|(name, _)| *name == row.name) {
         Some((_, found)) => {
-            row.update_hardware(found.into());
+            row.update(found);
             true
         }
         None => !is_absent(row),

@@ -1,5 +1,6 @@
 //! Formats the table of new machines, and the notes below it. Pure.
 
+use super::warnings::list_warnings;
 use crate::api::recipe::GpuImage;
 use crate::cli::terminal::print;
 use crate::config::checked::Topology;
@@ -107,7 +108,7 @@ fn describe_cluster(table: &MachineTable, plan: &TablePlan) -> Vec<String> {
 
 fn describe_row(number: usize, row: &PlannedRow, plan: &TablePlan) -> Vec<String> {
     let name = &row.name;
-    let mut notes = Vec::new();
+    let mut notes = list_warnings(number, row);
     if let (Purpose::Skip, Source::Netboot(_), Err(why)) = (&row.purpose, &row.hardware.source, &row.disk) {
         notes.push(format!("Machine {number} cannot be installed: {why}"));
     }

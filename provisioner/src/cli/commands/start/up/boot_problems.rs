@@ -6,7 +6,8 @@ use std::time::Duration;
 
 /// Firmware that does not try the network sends nothing, so only the silence can be reported.
 pub(super) const SILENCE_HINT: &str = "\
-hint: if a machine is on but does not appear, check its cable, and that its firmware boots by PXE over IPv4
+hint: if a machine starts its own OS, choose the network (PXE over IPv4) in its boot menu
+hint: if that menu has no network, turn on \"Network Stack\" in the firmware, and check the cable
 hint: a virtual machine needs a bridge to this LAN, UEFI (OVMF) and a VirtIO RNG; see docs/hardware.md";
 /// How long `muster up` waits for a machine before it shows [`SILENCE_HINT`].
 pub(super) const SILENCE_HINT_DELAY: Duration = Duration::from_secs(60);
@@ -15,10 +16,12 @@ const MAX_NAMED: usize = 16;
 
 const BIOS: &str = "requests a BIOS boot, but Muster needs UEFI
   hint: set its firmware to UEFI (in a virtual machine: OVMF), and restart it";
-const NOT_STARTED: &str = "downloaded the boot image but has not started it, probably because of Secure Boot
-  hint: turn Secure Boot off (in a virtual machine: no pre-enrolled keys), type r here, then restart it
-  hint: if Secure Boot is off already, its screen shows what failed
-hint: a DGX Spark's NIC needs the experimental `spark` in [image]; see docs/hardware.md";
+const NOT_STARTED: &str = "downloaded the boot image but has not started it, or has no driver for its NIC
+  hint: if its screen has not shown Muster, turn Secure Boot off (in a virtual machine: no pre-enrolled keys)
+  hint: if Muster names a missing driver, set kernel = \"backports\" in [image] (DGX Spark: `spark`); see docs/hardware.md
+  hint: then type r here, and choose the network in its boot menu again";
+const ASKS_AGAIN: &str = "asks again, but has had its one try
+  hint: type r here, then choose the network in its boot menu again";
 const MORE: &str = "More machines may have this problem. `muster node list --seen` shows who has asked.";
 
 /// What the operator has been told while machines are being listed.
@@ -26,6 +29,9 @@ const MORE: &str = "More machines may have this problem. `muster node list --see
 pub(super) struct BootProblems {
     bios: BTreeSet<String>,
     not_started: BTreeSet<String>,
+    asking_again: BTreeSet<String>,
+    /// How many machines were waiting, and since when.
+    last_arrival: (usize, Duration),
     /// The last message about each declared machine.
     declared: BTreeMap<String, String>,
     has_shown_silence_hint: bool,
@@ -36,16 +42,20 @@ impl BootProblems {
     pub(super) fn new_messages(&mut self, status: &ClusterStatus, waited: Duration) -> Vec<String> {
         let mut messages = name_once(&mut self.bios, &status.unknown_machines.bios_macs, BIOS);
         messages.extend(name_once(&mut self.not_started, &status.discovery.not_started, NOT_STARTED));
+        messages.extend(name_once(&mut self.asking_again, &status.discovery.asking_again, ASKS_AGAIN));
         for machine in &status.machines {
             let Some(failure) = describe_boot_failure(machine) else { continue };
             if self.declared.insert(machine.name.clone(), failure.clone()).as_ref() != Some(&failure) {
                 messages.push(format!("{}  {failure}", machine.name));
             }
         }
+        if status.discovery.waiting > self.last_arrival.0 {
+            self.last_arrival = (status.discovery.waiting, waited);
+        }
         // Also after a BIOS request: a virtual machine that was switched to OVMF without an RNG falls silent.
-        if waited >= SILENCE_HINT_DELAY && status.discovery.waiting == 0 && !self.has_shown_silence_hint {
+        if waited >= self.last_arrival.1 + SILENCE_HINT_DELAY && !self.has_shown_silence_hint {
             self.has_shown_silence_hint = true;
-            messages.push(format!("No new machine has started Muster yet.\n{SILENCE_HINT}"));
+            messages.push(format!("No new machine has started Muster for a minute.\n{SILENCE_HINT}"));
         }
         messages
     }
@@ -53,6 +63,7 @@ impl BootProblems {
     /// Every machine gets another boot, so one that fails again is named again.
     pub(super) fn note_retry(&mut self) {
         self.not_started.clear();
+        self.asking_again.clear();
     }
 }
 
@@ -87,17 +98,23 @@ mod tests {
         let mut status = ClusterStatus::default();
         status.unknown_machines.bios_macs = vec!["A".into()];
         status.discovery.not_started = vec!["B".into()];
+        status.discovery.asking_again = vec!["B".into()];
         status.machines = vec![MachinePart {
             name: "pc-1".into(),
             macs: vec!["C".into()],
             boot_failure: Some("why".into()),
             ..MachinePart::default()
         }];
-        let expected = [format!("A {BIOS}"), format!("B {NOT_STARTED}"), "pc-1  C: why".into()];
+        let expected = [
+            format!("A {BIOS}"),
+            format!("B {NOT_STARTED}"),
+            format!("B {ASKS_AGAIN}"),
+            "pc-1  C: why".into(),
+        ];
         assert_eq!(problems.new_messages(&status, Duration::ZERO), expected);
         assert!(problems.new_messages(&status, Duration::ZERO).is_empty());
         problems.note_retry();
-        assert_eq!(problems.new_messages(&status, Duration::ZERO), expected[1..2]);
+        assert_eq!(problems.new_messages(&status, Duration::ZERO), expected[1..3]);
     }
 
     #[test]
@@ -118,7 +135,8 @@ mod tests {
     fn a_minute_without_a_machine_gives_one_hint() {
         let mut problems = BootProblems::default();
         let mut status = ClusterStatus::default();
-        for (seconds, waiting, has_hint) in [(59, 0, false), (60, 1, false), (60, 0, true), (600, 0, false)] {
+        for (seconds, waiting, has_hint) in [(59, 0, false), (60, 1, false), (120, 1, true), (600, 0, false)]
+        {
             status.discovery.waiting = waiting;
             let text = problems.new_messages(&status, Duration::from_secs(seconds)).concat();
             assert_eq!(text.contains("VirtIO RNG"), has_hint, "{seconds} s, {waiting} waiting");

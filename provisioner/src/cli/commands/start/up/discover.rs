@@ -149,7 +149,10 @@ fn list_until_enter(client: &mut Client, uses_window: bool) -> Result<Vec<Finger
     discard_input()?;
     print::note(
         "
-Power on your machines, and let them boot from the network (UEFI, Secure Boot off).
+Power on your machines, and let them boot from the network:
+  1. In the firmware (often F2 or Del), turn Secure Boot off and PXE on.
+     PXE may be called \"Network Stack\". On a Lenovo, turn \"Boot Order Lock\" off.
+  2. In the boot menu (often F12, F11 or F10), choose UEFI PXE over IPv4.
 Each gets one try. For another one, for example after a firmware change, type r.
 Press Enter when all of them are listed.",
     );
@@ -183,7 +186,9 @@ Press Enter when all of them are listed.",
             Some("r") if uses_window => {
                 client.call(routes::RETRY_DISCOVERY, &DISCOVERY_WINDOW)?;
                 problems.note_retry();
-                print::note("Reboot the missing machines. `muster node list --seen` shows who has asked.");
+                print::note(
+                    "Reboot the missing machines, and choose the network in their boot menus.\n`muster node list --seen` shows who has asked.",
+                );
             }
             Some(_) => return Ok(shown),
         }
