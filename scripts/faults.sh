@@ -20,6 +20,7 @@ case "$*" in *new-system* | *first-release*) (older_kernel >/dev/null) ;; esac
 case "$*" in *custom-image*) scripts/fresh-images.sh --to target/programs/custom-image x86_64 backports htop >/dev/null ;; esac
 case "$*" in *nvidia*) tests/nvidia/prepare.sh target/programs/nvidia ;; esac
 case "$*" in *first-release*) images/lab/old-release.sh e636d78 >/dev/null ;; esac
+case "$*" in *new-drivers*) images/lab/old-release.sh 5f63e8dc-qemu >/dev/null ;; esac
 case "$*" in *real-pod* | *sick-node*) MUSTER_KUBERNETES=$(scripts/kubernetes.sh) K3S_STANDIN_ETCD=$(real_etcd) && export MUSTER_KUBERNETES K3S_STANDIN_ETCD ;; esac
 # Only `own-system` and `spark` have an arm64 machine, whose images take long.
 case "$*" in

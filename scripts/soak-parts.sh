@@ -69,6 +69,7 @@ part k3s-random scripts/k3s-versions.sh cluster::random
 # In QEMU. tests/lab/README.md describes the fault tests.
 part faults scripts/faults.sh
 for fault_test in new-system custom-image nvidia spark fatal-sysctl node-network late-switch first-release usb-stick \
+    factory-pc new-drivers \
     shared-host ordinary-pc odd-hardware bystander real-pod sick-node hung-nic own-system; do
     part "$fault_test" scripts/faults.sh --only "$fault_test" --folder "target/$fault_test"
 done

@@ -6,18 +6,20 @@
 #   old-release.sh d9ec3ee4     the same as for 1d96fe6c
 #   old-release.sh de19932f     the same as for 1d96fe6c
 #   old-release.sh 5f63e8dc     the same as for 1d96fe6c
+#   old-release.sh 5f63e8dc-qemu   the same as for e636d78
 #
 # As root. The images are for x86-64, and have today's Debian packages.
 # shellcheck source=scripts/lib.sh
 . "$(dirname "$0")/../../scripts/lib.sh"
 
-commit=${1:-}
+release=${1:-}
+commit=${release%-qemu}
 case $commit in
 e636d78 | 1d96fe6c | d9ec3ee4 | de19932f | 5f63e8dc) ;;
 *) die "\`$commit\` is not a release" "old-release.sh e636d78, 1d96fe6c, d9ec3ee4, de19932f or 5f63e8dc" ;;
 esac
-out=$cache/release-$commit
-lock "release-$commit"
+out=$cache/release-$release
+lock "release-$release"
 if [ -d "$out/node" ]; then finished "$out"; exit 0; fi
 
 git -C "$repo" cat-file -e "$commit" || die "this clone lacks commit $commit" "git fetch --unshallow"
@@ -39,7 +41,7 @@ image() {
     folder=$("images/$1/build.sh" x86_64)
     cp -a "$folder" "$parts/$1"
 }
-if [ "$commit" = e636d78 ]; then
+if [[ $release = e636d78 || $release = *-qemu ]]; then
     cargo build --quiet --locked --package muster
     scripts/build-static.sh lab x86_64 agent
     cp target/*/muster-agent-x86_64 "$parts"

@@ -4,7 +4,7 @@ use crate::cluster::Cluster;
 use crate::first_install::WINDOWS;
 use crate::lan::mac;
 use crate::terminal::Terminal;
-use crate::wait::{poll_every, wait};
+use crate::wait::{poll, poll_every, wait, wait_until};
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
@@ -96,4 +96,51 @@ fn power_on(cluster: &Cluster, terminal: &Terminal, machines: &[u8]) {
         wait("the machine is listed", || terminal.raw().contains(&mac(machine.n).to_string()));
     }
     terminal.enter("");
+}
+
+/// For tests that act between the questions.
+pub struct Operator {
+    pub terminal: Terminal,
+    /// Each is given once. After that, a question gets the usual answer or its default.
+    answers: Vec<(&'static str, &'static str)>,
+    /// How many lines of the screen have been read.
+    read: usize,
+    /// How many lines the screen had at the last answer.
+    answered: usize,
+}
+
+impl Operator {
+    pub fn new(terminal: Terminal, answers: &[(&'static str, &'static str)]) -> Self {
+        Self { terminal, answers: answers.into(), read: 0, answered: 0 }
+    }
+
+    /// Prints the screen and answers its questions, until a new line has this text.
+    pub fn answer_until(&mut self, cluster: &Cluster, text: &str) -> anyhow::Result<()> {
+        let terminal = &self.terminal;
+        let has_appeared = || {
+            if terminal.program.ended().is_some() {
+                // Its last lines may still be on their way to the screen.
+                let is_shown = poll(Duration::from_secs(10), || Ok(terminal.raw().contains(text)), |is| *is)?;
+                anyhow::ensure!(is_shown, "it has ended without `{text}`:\n{}", terminal.lines().join("\n"));
+            }
+            let lines = terminal.lines();
+            let (last, complete) = lines.split_last().unwrap();
+            for line in complete.iter().skip(self.read) {
+                self.read += 1;
+                cluster.note(line);
+                if line.contains(text) {
+                    return Ok(true);
+                }
+            }
+            if is_question(last) && self.answered != lines.len() {
+                let is_asked = |(question, _): &(&str, &str)| last.starts_with(question);
+                let given = self.answers.iter().position(is_asked).map(|at| self.answers.remove(at));
+                let answer = given.or_else(|| USUAL.iter().copied().find(is_asked));
+                terminal.enter(answer.map_or("", |(_, answer)| answer));
+                self.answered = lines.len();
+            }
+            Ok(false)
+        };
+        wait_until(text, 3 * crate::wait::LIMIT, has_appeared)
+    }
 }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use std::process::Command;
 
 const PC_DISK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../images/lab/pc-disk.sh");
-const OWN_SYSTEM: &str = "this PC runs its own system";
+pub(super) const OWN_SYSTEM: &str = "this PC runs its own system";
 const PCS: [(&str, &str); 2] = [("dismissed", "52:54:00:00:00:51"), ("no-driver", "52:54:00:00:00:52")];
 /// The firmware counts its starts in this variable.
 const COUNTER: &str = "MTC";
@@ -37,13 +37,18 @@ pub(super) fn specs(site: &Site) -> Result<Vec<Spec>> {
         let pc = Declared { mac: vec![mac.into()], ..Declared::new(name, "mini-pc", "worker") };
         let spec = Spec { first: First::Network, http: place == 0, ..fleet::spec(&pc, place)? };
         let spec = if spec.http { spec } else { spec.with(ORDINARY_PC) };
-        let disk = site.dir.join(format!("{name}.disk0"));
-        std::fs::File::create_new(&disk)?.set_len(spec.disks[0].size)?;
-        let netboot = newest("netboot", Arch::X86_64, "manifest.json")?;
-        said(Command::new(PC_DISK).arg(disk).arg(netboot).arg(parts::own_system(Arch::X86_64)?))?;
+        write_own_system(site, &spec)?;
         specs.push(spec);
     }
     Ok(specs)
+}
+
+pub(super) fn write_own_system(site: &Site, spec: &Spec) -> Result<()> {
+    let disk = site.dir.join(format!("{}.disk0", spec.name));
+    std::fs::File::create_new(&disk)?.set_len(spec.disks[0].size)?;
+    let netboot = newest("netboot", Arch::X86_64, "manifest.json")?;
+    said(Command::new(PC_DISK).arg(disk).arg(netboot).arg(parts::own_system(Arch::X86_64)?))?;
+    Ok(())
 }
 
 pub(super) fn run_test(site: &mut Site) -> Result<Passed> {

@@ -17,14 +17,14 @@ use std::path::Path;
 
 const ARCH: Arch = Arch::X86_64;
 
-pub(super) fn setup() -> Result<Setup> {
-    let old = rig::programs::old_release("e636d78")?;
+pub(super) fn setup_release(release: &str) -> Result<Setup> {
+    let old = rig::programs::old_release(release)?;
     let inputs = Inputs { config: old.join("cluster.toml"), bin: old.clone() };
     let mut setup = Setup::of(&inputs, &MACHINES[..1])?;
     // The stand-in is built only for the version in the current example.
     setup.config.set("k3s", "version", K3S);
     let options =
-        [System::of_first_release(&old)?.options(&old, ARCH)?, parts::downloads(ARCH, &setup.config, None)?];
+        [System::of_release(&old)?.options(&old, ARCH)?, parts::downloads(ARCH, &setup.config, None)?];
     setup.builds.push(parts::build(ARCH, &options.concat()));
     Ok(setup)
 }

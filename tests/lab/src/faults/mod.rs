@@ -14,12 +14,14 @@ mod variables;
 // the tests
 mod bystander;
 mod custom_image;
+mod factory_pc;
 mod fatal_sysctl;
 mod first_release;
 mod hung_nic;
 mod hung_system;
 mod joins;
 mod late_switch;
+mod new_drivers;
 mod new_system;
 mod node_network;
 mod nvidia;
@@ -93,6 +95,8 @@ words!(
         RealPod = "real-pod",
         SickNode = "sick-node",
         HungNic = "hung-nic",
+        FactoryPc = "factory-pc",
+        NewDrivers = "new-drivers",
         Bystander = "bystander",
     }
 );
@@ -107,7 +111,7 @@ impl FaultTest {
     fn open(self, setup: &Setup, folder: &Path) -> Result<Site> {
         let mut site = Site::open(setup, &folder.join(self.word()))?;
         self.specs(setup, &site)?.into_iter().try_for_each(|spec| site.add_guest(spec))?;
-        if self == Self::Bystander {
+        if matches!(self, Self::Bystander | Self::FactoryPc) {
             return Ok(site);
         }
         site.admit()?;
@@ -126,6 +130,8 @@ impl FaultTest {
             Self::Bystander => return bystander::specs(site),
             Self::OwnSystem => own_system::hardware(&mut spec, site)?,
             Self::NodeNetwork => node_network::add_hardware(&mut spec),
+            Self::FactoryPc => spec = factory_pc::add_hardware(spec, site)?,
+            Self::NewDrivers => new_drivers::add_hardware(&mut spec),
             Self::UsbStick => spec.direct = Some(Direct::Stick(usb_stick::file(site))),
             // They boot several times, which is fastest with virtio.
             Self::NewSystem
@@ -164,6 +170,8 @@ impl FaultTest {
             Self::FatalSysctl => fatal_sysctl::run_test(site),
             Self::NodeNetwork => node_network::run_test(site),
             Self::LateSwitch => late_switch::run_test(site, seed),
+            Self::FactoryPc => factory_pc::run_test(site),
+            Self::NewDrivers => new_drivers::run_test(site, &asked.inputs.bin),
             Self::Secrets => secrets::run_test(site),
             Self::SharedHost => shared_host::run_test(site),
             Self::UsbStick => usb_stick::run_test(site),
@@ -231,7 +239,7 @@ fn setup(asked: &Faults) -> Result<Setup> {
         return real_pod::setup(&asked.inputs);
     }
     if asked.only.contains(&FaultTest::FirstRelease) {
-        return first_release::setup();
+        return first_release::setup_release("e636d78");
     }
     let mut setup = match asked.only[..] {
         [FaultTest::OddHardware] => odd_hardware::setup(&asked.inputs)?,
@@ -239,6 +247,12 @@ fn setup(asked: &Faults) -> Result<Setup> {
         [FaultTest::LateSwitch] => late_switch::setup(&asked.inputs)?,
         [FaultTest::HungNic] => hung_nic::setup(&asked.inputs)?,
         [FaultTest::SickNode] => return sick_node::setup(&asked.inputs),
+        [FaultTest::NewDrivers] => return new_drivers::setup(),
+        [FaultTest::FactoryPc] => {
+            let mut setup = Setup::of(&asked.inputs, &MACHINES[..1])?;
+            setup.config.machines().clear();
+            setup
+        }
         [FaultTest::Bystander] => bystander::setup(Setup::of(&asked.inputs, &MACHINES[..1])?),
         [FaultTest::OrdinaryPc | FaultTest::NodeNetwork] => {
             Setup::of(&asked.inputs, &[MACHINES[0], MACHINES[3]])?

@@ -54,10 +54,19 @@ impl System {
         Ok(Self { kernel, version, image: node.join("root.erofs"), netboot })
     }
 
-    /// That of commit `e636d78`, which is in `folder`.
-    pub(crate) fn of_first_release(folder: &Path) -> Result<Self> {
+    /// That of an earlier release, which is in `folder`.
+    pub(crate) fn of_release(folder: &Path) -> Result<Self> {
         let Manifest { kernel_release: kernel, version } = Manifest::read(&folder.join("node"))?;
-        Ok(Self { kernel, version, image: folder.join("node/root.ext4"), netboot: folder.join("netboot") })
+        let image = ["node/root.erofs", "node/root.ext4"]
+            .map(|file| folder.join(file))
+            .into_iter()
+            .find(|it| it.exists());
+        Ok(Self {
+            kernel,
+            version,
+            image: image.context("it has no node image")?,
+            netboot: folder.join("netboot"),
+        })
     }
 
     /// With a copy of the node image in `folder` that begins with `mark`, where EROFS has nothing. An agent does not write

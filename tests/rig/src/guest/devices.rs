@@ -37,8 +37,11 @@ pub(super) fn nic(
         // EDK2 has no driver for these. As on real NICs, it is in their ROM.
         NicModel::Intel => format!("e1000e,romfile={roms}/efi-e1000e.rom"),
         NicModel::Realtek => format!("rtl8139,romfile={roms}/efi-rtl8139.rom"),
+        NicModel::TenGigabit => "virtio-net-pci,romfile=,speed=10000,duplex=full".into(),
+        NicModel::Ne2000 => "ne2k_pci,romfile=".into(),
         NicModel::Usb => format!("usb-net,bus={USB}.0"),
     };
+    let boot_index = boot_index.filter(|_| !matches!(nic.model, NicModel::TenGigabit | NicModel::Ne2000));
     let boot = boot_index.map(|index| format!(",bootindex={index}")).unwrap_or_default();
     format!("{model},netdev=net{n},mac={}{boot}", nic.mac)
 }

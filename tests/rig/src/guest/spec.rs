@@ -31,6 +31,10 @@ pub enum Bus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NicModel {
     Virtio,
+    /// Virtio that reports 10 Gbit/s. The firmware does not boot from it.
+    TenGigabit,
+    /// Boot images up to release 0.4.0 have no driver for it, and the firmware has none.
+    Ne2000,
     /// An 82574L, for the driver e1000e.
     Intel,
     /// An RTL8139.

@@ -26,7 +26,7 @@ mod unnumbered_disks;
 mod virtual_machine;
 
 use rig::cluster::Cluster;
-use rig::dialogue::{Answers, POWER_ON, Shown, TABLE, USUAL, converse, is_question};
+use rig::dialogue::{Answers, Shown, TABLE, converse, is_question};
 use rig::first_install::{
     WINDOWS, add_real_agent, install_on_provisioner, muster_command, start_mirror, write_dist,
 };

@@ -2,17 +2,16 @@
 //! `muster up`. `scripts/first-steps.sh vm` provides the clean Debian and the directory of `make dist`.
 
 use super::first_steps::{STAND_IN_ANSWERS, boot_clean_debian, type_command};
-use super::{POWER_ON, USUAL, is_question};
 use rig::cluster::Cluster;
 use rig::config::Declared;
 use rig::container::{Container, Disk};
+use rig::dialogue::{Operator, POWER_ON};
 use rig::downloads::serve_k3s_release;
 use rig::guest::{Arch, Bus, DiskSpec, FirmwareKind, First, Guest, NicModel, NicSpec, Spec, hardware};
 use rig::lan::{address, dhcp, mac};
 use rig::programs::KUBERNETES;
 use rig::status::Status;
-use rig::terminal::Terminal;
-use rig::wait::{LIMIT, clock_ms, poll, wait_until};
+use rig::wait::{LIMIT, clock_ms, wait_until};
 use std::time::Duration;
 
 const NODE: &str = "node-1";
@@ -33,26 +32,27 @@ fn a_vm_without_a_disk_serial_becomes_ready_once_its_firmware_is_fixed() {
     let mut guest = Guest::new(&cluster.lan, &cluster.dir, vm_spec()).unwrap();
 
     let terminal = type_command(host, "muster up");
-    let mut operator =
-        Operator { cluster: &cluster, terminal, answers: STAND_IN_ANSWERS.into(), read: 0, answered: 0 };
-    operator.answer_until(POWER_ON);
+    let mut operator = Operator::new(terminal, STAND_IN_ANSWERS);
+    operator.answer_until(&cluster, POWER_ON).unwrap();
 
     restart_with(&mut guest, FirmwareKind::Bios);
-    operator.answer_until(&format!("{} requests a BIOS boot", mac(1)));
+    operator.answer_until(&cluster, &format!("{} requests a BIOS boot", mac(1))).unwrap();
     let status = muster_status(host, &[]);
     assert!(status.contains("asked for a BIOS boot") && !status.contains("muster up adds it"), "{status}");
 
     restart_with(&mut guest, FirmwareKind::SecureBoot);
     guest.wait_console("Access Denied", STEP_TIMEOUT).unwrap();
     guest.power_off();
-    operator.answer_until(&format!("{} downloaded the boot image but has not started it", mac(1)));
+    operator
+        .answer_until(&cluster, &format!("{} downloaded the boot image but has not started it", mac(1)))
+        .unwrap();
     operator.terminal.enter("r");
-    operator.answer_until("Reboot the missing machines");
+    operator.answer_until(&cluster, "Reboot the missing machines").unwrap();
 
     restart_with(&mut guest, FirmwareKind::Uefi);
-    operator.answer_until("  disk sda");
+    operator.answer_until(&cluster, "  disk sda").unwrap();
     operator.terminal.enter("");
-    operator.answer_until("The cluster home is ready");
+    operator.answer_until(&cluster, "The cluster home is ready").unwrap();
     assert!(operator.terminal.program.wait(LIMIT).unwrap().unwrap().success());
     let on_node =
         |script: &str| host.run(&format!("ssh -o StrictHostKeyChecking=no root@{} '{script}'", address(1)));
@@ -114,48 +114,5 @@ fn vm_spec() -> Spec {
         http: false,
         clock_error_s: 0,
         direct: None,
-    }
-}
-
-struct Operator<'a> {
-    cluster: &'a Cluster,
-    terminal: Terminal,
-    /// Each is given once. After that, a question gets the usual answer or its default.
-    answers: Vec<(&'static str, &'static str)>,
-    /// How many lines of the screen have been read.
-    read: usize,
-    /// How many lines the screen had at the last answer.
-    answered: usize,
-}
-
-impl Operator<'_> {
-    /// Prints the screen and answers its questions, until a new line has this text.
-    fn answer_until(&mut self, text: &str) {
-        let terminal = &self.terminal;
-        let has_appeared = || {
-            if terminal.program.ended().is_some() {
-                // Its last lines may still be on their way to the screen.
-                let is_shown = poll(Duration::from_secs(10), || Ok(terminal.raw().contains(text)), |is| *is)?;
-                anyhow::ensure!(is_shown, "it has ended without `{text}`:\n{}", terminal.lines().join("\n"));
-            }
-            let lines = terminal.lines();
-            let (last, complete) = lines.split_last().unwrap();
-            for line in complete.iter().skip(self.read) {
-                self.read += 1;
-                self.cluster.note(line);
-                if line.contains(text) {
-                    return Ok(true);
-                }
-            }
-            if is_question(last) && self.answered != lines.len() {
-                let is_asked = |(question, _): &(&str, &str)| last.starts_with(question);
-                let given = self.answers.iter().position(is_asked).map(|at| self.answers.remove(at));
-                let answer = given.or_else(|| USUAL.iter().copied().find(is_asked));
-                terminal.enter(answer.map_or("", |(_, answer)| answer));
-                self.answered = lines.len();
-            }
-            Ok(false)
-        };
-        rig::or_panic(wait_until(text, STEP_TIMEOUT, has_appeared));
     }
 }
