@@ -95,7 +95,8 @@ fn answer_questions(common: &Common, asked: &mpsc::Receiver<oneshot::Sender<Byte
     let mut watcher = Watcher::default();
     while let Ok(first) = asked.recv() {
         let answer = match watcher.read_for_display(common) {
-            Ok(status) => {
+            Ok(mut status) => {
+                status.cluster.conditions = status.cluster.shown_conditions().cloned().collect();
                 let vip_holders = find_vip_holders(&status);
                 json!({ "now_unix_ms": now_unix_ms(), "status": status, "vip_holders": vip_holders })
             }
