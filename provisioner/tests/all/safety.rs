@@ -1,10 +1,13 @@
 //! `muster upgrade` and `muster apply` leak no password, and give true exit codes.
 
-use crate::support::api::{ONE, Served, ask, cluster_toml, hello, order_for};
+use crate::support::api::{ONE, Served, ask, cluster_toml, hello, order_for, status};
 use crate::support::home::Home;
-use muster_protocol::hello::{Answer, Hello, MarkerSummary};
+use muster_protocol::hello::{Answer, Hello, HighestSeen, MarkerSummary};
 use muster_protocol::ids::Digest;
 use muster_protocol::keys::SecretKey;
+use muster_protocol::status::{K3sSeen, State};
+use muster_protocol::sync::{SyncReply, SyncRequest};
+use muster_protocol::system::{OtherState, OtherSystem, SystemId, SystemSeen, SystemsSeen};
 use rig::webhook::MockWebhook;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener};
@@ -54,17 +57,53 @@ async fn the_notice_has_no_password() {
     assert!(!webhook.bodies().concat().contains("MirrorPassword"), "{:#?}", webhook.bodies());
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_worker_that_is_off_blocks_no_later_upgrade() {
-    let (served, home) = start("").await;
+/// It has an older image than the registered one.
+async fn install_worker(served: &Served) -> SecretKey {
     let key = SecretKey::from_seed([2; 32]);
     let (cluster, order, old) =
-        (served.trust.cluster, order_for(&served, &key, 2).await.number, Digest([0; 32]));
+        (served.trust.cluster, order_for(served, &key, 2).await.number, Digest([0; 32]));
     let marker = Some(MarkerSummary { cluster, order, installed: true, uki: old, image: old });
     for _ in 0..2 {
         let answer = ask(&mut served.agent(&key), "/agent/hello", &Hello { marker, ..hello(1, 2) }).await;
         assert!(matches!(answer, Ok(Answer::Boot)));
     }
+    key
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_newer_k3s_ends_a_paused_upgrade_and_a_rejected_image_is_not_proposed() {
+    let (served, home) = start("").await;
+    let key = install_worker(&served).await;
+    let system = |n, version: &str| SystemSeen {
+        id: SystemId { uki: Digest([n; 32]), image: Digest([n; 32]) },
+        version: Some(version.into()),
+        built_at: None,
+    };
+    let other = Some(OtherSystem { system: system(1, "1"), state: OtherState::Previous, failure: None });
+    let mut status = status(&key, State::Ready);
+    status.image = Some(Digest([0; 32]));
+    status.systems =
+        Some(SystemsSeen { running: system(0, "0"), on_trial: false, other, keeps_boot_image: None });
+    status.evidence.k3s = Some(K3sSeen {
+        version: "v1.36.2+k3s1".into(),
+        unit: "active".into(),
+        restarts: 0,
+        started_ms: None,
+    });
+    let report = SyncRequest::new(status, HighestSeen::default());
+    assert!(ask::<_, SyncReply>(&mut served.agent(&key), "/agent/v1/sync", &report).await.is_ok());
+    let (code, said) = run(&served, &home, "rollout pause");
+    assert_eq!(code, 0, "{said}");
+    let (_, said) = run(&served, &home, &format!("upgrade --check --mirror {}", start_mirror(200)));
+    assert!(said.contains("1 was rolled back"), "{said}");
+    let (_, said) = run(&served, &home, &format!("upgrade --yes --no-os --mirror {}", start_mirror(200)));
+    assert!(said.contains("The paused upgrade resumes") && said.contains("==> Downloading"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_worker_that_is_off_blocks_no_later_upgrade() {
+    let (served, home) = start("").await;
+    install_worker(&served).await;
     // It is off from here on, and misses this OS update.
     let (code, said) = run(&served, &home, "apply --system --yes");
     assert_eq!(code, 0, "{said}");
