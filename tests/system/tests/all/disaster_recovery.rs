@@ -4,6 +4,7 @@
 //! Each scenario takes minutes, so only one runs outside `make soak`.
 
 use muster::recovery::{backup::find, snapshot};
+use muster_agent::state::MANIFEST;
 use muster_protocol::backup::Backup;
 use muster_protocol::{lan, wire};
 use rig::clients::web;
@@ -168,6 +169,70 @@ fn a_second_restore_keeps_its_data_although_two_old_servers_come_back() {
     assert!(told.contains("not confirmed") && told.contains("--old-servers-off"), "{told}");
     let told = refusal(&["--first", "mini-pc-1", "--old-servers-off"]);
     assert!(told.contains("the cluster is not lost"), "{told}");
+}
+
+/// The backup predates a cancelled reinstall, a revoked SSH key and a new setting.
+#[test]
+#[ignore = "soak: part of `make soak`"]
+fn an_old_backup_of_the_provisioner_erases_restarts_and_reverts_nothing() {
+    const KEY: &str = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxhYmxh gone";
+    const SETTING: &str = "max-pods=77";
+    let cluster = Disaster::new(Mode::Light, 3);
+    let (muster, worker) = (&cluster.provisioner, cluster.machine(WORKER));
+    let backup = cluster.dir.join("backup").display().to_string();
+    let count_manifests = |text: &str| {
+        let has = |node: &&Container| {
+            node.inside("grep").args(["-qaF", text, MANIFEST]).status().unwrap().success()
+        };
+        cluster.containers.iter().filter(has).count()
+    };
+    muster.edit(|config| config.set("ssh", "authorized_keys", vec![KEY]));
+    muster.must(&["apply", "--yes"]);
+    cluster.wait("all nodes have the key", || count_manifests(KEY) == 4);
+    worker.power_off();
+    muster.must(&["node", "reinstall", &worker.name, "--yes"]);
+    muster.must(&["backup", &backup]);
+    muster.must(&["node", "cancel", &worker.name]);
+    let started_ms = clock_ms();
+    worker.power_on();
+    cluster.wait_for(&worker.name, "is back", |it| it.is_ready_since(started_ms));
+    let starts = worker.starts();
+    muster.edit(|config| {
+        config.set("ssh", "authorized_keys", Vec::<&str>::new());
+        config.set("k3s", "extra", toml::toml! { kubelet-arg = [SETTING] });
+    });
+    muster.must(&["apply", "--yes"]);
+    cluster.wait("the worker restarts with the setting", || worker.starts() > starts);
+    // The servers would restart for it too, whatever the restore does.
+    muster.must(&["rollout", "pause"]);
+    cluster.wait("the key is gone", || count_manifests(KEY) == 0);
+    let newest = fs::read(muster.config_file()).unwrap();
+    let count_starts = || cluster.containers.iter().map(Container::starts).sum::<usize>();
+    let look = || [count_manifests(KEY), count_manifests(SETTING), worker.installs(), count_starts()];
+    let unchanged = [0, 1, 1, count_starts()];
+
+    muster.lose_everything();
+    let restore = ["restore", "--recovery-key", &cluster.recovery_key(), "--from", &backup];
+    let said = muster.check(&restore, LIMIT).unwrap().stderr;
+    assert!(said.contains(&format!("muster node reinstall {}", worker.name)), "{said}");
+    cluster.register(Mode::Light);
+    muster.serve();
+    let count_keeping =
+        || muster.run(&["status", "-o", "json"], LIMIT).unwrap().stdout.matches("manifest-kept").count();
+    cluster.wait("all nodes keep their manifests", || count_keeping() == 4);
+    muster.must(&["apply", "--yes"]);
+    let plan = muster.check(&["apply", "--overwrite", "--plan"], LIMIT).unwrap().stderr;
+    cluster.note(&format!("{said}{}{plan}", muster.status_text()));
+    assert!(plan.contains("this SSH key gets access") && plan.contains("gone"), "{plan}");
+    assert_eq!((count_keeping(), look()), (4, unchanged));
+
+    muster.must(&["rollout", "pause"]);
+    fs::write(muster.config_file(), newest).unwrap();
+    muster.must(&["apply", "--yes"]);
+    // A number has the store's generation in the middle.
+    cluster.wait("all nodes have a new manifest", || count_manifests("\"number\":\"1.0.") == 0);
+    cluster.settle();
+    assert_eq!((count_keeping(), look()), (0, unchanged));
 }
 
 /// Returns whether the server has acknowledged it.
